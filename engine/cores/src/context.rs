@@ -52,7 +52,7 @@ pub struct Core {
     pub(crate) is_stopping: Cell<bool>,
 }
 
-/// The context of a task.
+/// What every task needs: the clock, the configuration, the metrics and the core's phase.
 impl Core {
     /// The core's number, from 0.
     pub fn index(&self) -> usize {
@@ -163,7 +163,8 @@ impl Core {
         self.intake.as_ref()
     }
 
-    /// The order of deliveries across shards. `None` with one shard, and before deliveries start.
+    /// The state with which the shards deliver the hooks of an ordered sink in their order of arrival. `None` with one
+    /// shard, and before deliveries start.
     pub fn order(&self) -> Option<&Arc<NodeOrder>> {
         self.node.order.get()?.as_ref()
     }
@@ -180,9 +181,9 @@ impl Core {
     }
 }
 
-/// The pipeline for requests. Each result is `None` until the core serves.
+/// The pipeline for requests. The methods that return an `Option` return `None` until the core serves.
 impl Core {
-    /// The pipeline, which also accepts test hooks and released ones.
+    /// The pipeline. Services use it to submit test hooks, and hooks that are released from quarantine.
     pub fn ingest(&self) -> Option<Rc<Ingest<NodeDisk>>> {
         self.ingest.borrow().clone()
     }

@@ -36,7 +36,7 @@ pub struct CoreParts {
     pub node: Arc<NodeState>,
     /// The metadata of the store.
     pub store: HomeKeeper,
-    /// That metadata before any core has started.
+    /// A copy of the store's metadata from before any core started.
     pub facts: StoreFacts,
     /// The inboxes of all cores.
     pub mesh: Mesh<Message>,
@@ -116,7 +116,8 @@ impl Control {
         Ok(Control { core, hasher })
     }
 
-    /// The core's end of the *mesh*, through which the cores send each other messages. The owner must receive them.
+    /// The core's end of the *mesh*, through which the cores send each other messages. The holder of the `Control` must
+    /// receive this core's messages from it.
     pub fn port(&self) -> &Rc<Port<Message>> {
         &self.core.port
     }

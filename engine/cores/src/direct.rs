@@ -1,8 +1,9 @@
 //! `wal.type: none`: delivers a hook to the sinks that want it while the request waits.
 //!
-//! Each sink gets one attempt. There is no retry and no breaker, because the provider keeps the hook
-//! until every sink has confirmed it. The attempts run in their own task, so that the *claim*, which reserves the
-//! hook's dedupe key, is kept or freed even if the client disconnects. Each core has one instance.
+//! Each sink gets one attempt. The node does not retry, and does not pause a failing sink. Unless every sink confirms
+//! the hook, the request gets 503, and it is the provider that retries. The attempts run in their own task, so that the
+//! *claim*, which reserves the hook's dedupe key, is kept or freed even if the client disconnects. Each core has one
+//! instance.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -221,8 +222,8 @@ impl DirectDelivery for Direct {
             let confirmed = join_all(attempts).await;
             direct.in_flight.borrow_mut().give(load);
             let is_confirmed = !confirmed.contains(&false);
-            // Count the filters' results for a confirmed hook, and also if a filter has failed. Such a hook is
-            // always refused, and `status` must show why.
+            // The filters' results are normally counted only for a confirmed hook. If a filter has failed with an
+            // error, the hook is always refused, so count that result too. Otherwise `status` could not show the error.
             if let Some(filters) = &source.filters
                 && (is_confirmed || decision.has_errors())
                 && let Ok(stored) = Envelope::parse(&hook)

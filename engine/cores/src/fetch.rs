@@ -64,9 +64,10 @@ impl Core {
         }
     }
 
-    /// The function with which the sources of `config` reach their providers. URLs that the operator or a preset
-    /// chose are `trusted`: they may resolve to a private address, as SNS does behind a VPC endpoint. The others
-    /// get the rules of managed sources.
+    /// Returns the function with which the sources of `config` download from their providers. Pass `trusted` for URLs
+    /// that the operator or a built-in preset chose. Those may resolve to a private address, as Amazon SNS does behind
+    /// a VPC endpoint. Other URLs come from sources that were created through the admin API, and get the egress rules
+    /// for such sources.
     pub fn provider_fetch(&self, config: &Config, trusted: bool) -> Fetch {
         let mut rules = match trusted {
             true => config.egress.clone(),

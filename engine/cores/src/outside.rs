@@ -68,11 +68,13 @@ impl Core {
             .map_err(|e| e.to_string())
     }
 
-    /// The limits of the HTTP client that the core's sinks share. The dispatcher limits concurrency before it
-    /// reads a hook, so the client must allow every delivery that starts. A refusal would waste the read.
+    /// The limits of the HTTP client that the core's sinks share. The dispatcher, which schedules the deliveries,
+    /// already limits their concurrency. The client must allow every delivery that it starts, because by then the hook
+    /// has been read from disk, and a refusal would waste that read.
     fn client(&self, config: &Config) -> ClientConfig {
         let outside = &self.outside;
-        // Each scheduler may run at least one delivery, and abandoned connections may still be closing.
+        // Add one connection for each shard's scheduler, because each may run one delivery even at the node's limit.
+        // Double the sum, because abandoned connections may still be closing.
         let connections =
             2 * (outside.shares.inflight(config) as usize + self.schedulers().count());
         let idle = outside.shares.idle(config) as usize;

@@ -85,8 +85,9 @@ impl Core {
         self.host.start(TaskClass::Maintenance, trim);
     }
 
-    /// Connects this core's shards to the order of the node. The first call fixes the number of shards, so with a
-    /// new or restored store it must follow the recovery, which can add some.
+    /// Connects this core's shards to the node-wide state that keeps the deliveries of ordered sinks in order. The
+    /// first call fixes the number of shards, so with a new or restored store it must follow the recovery, which can
+    /// add some.
     pub fn share_order(&self) {
         let create = || {
             let shards = usize::from(self.store.facts().shards);
@@ -114,8 +115,8 @@ impl Core {
     }
 }
 
-/// The limit on request bodies in memory: `queue.max_bytes` divided by `cores`, and at least one body.
-/// Pass 1 for servers that share the limit as a group. Fixed when the listener starts.
+/// The limit on request bodies in memory: `queue.max_bytes` divided by `cores`, and at least one body. Pass 1 if the
+/// HTTP servers of all cores share one limit. A reload does not change the limit of a running listener.
 pub fn body_bytes_held_max(config: &Config, cores: usize) -> u64 {
     let share = config.queue.max_bytes / cores.max(1) as u64;
     share.max(config.largest_body().0)

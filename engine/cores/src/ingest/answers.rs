@@ -63,8 +63,8 @@ pub(super) fn source_exists() -> Response {
     Response::fixed(200, "")
 }
 
-/// 422 for a hook that has passed through too many nodes. It is not 508, so that the sending node makes a dead
-/// letter and does not retry.
+/// 422 for a hook that has passed through too many nodes. The status is not 508 Loop Detected, because the sending node
+/// would retry after that. After a 422 it makes the hook a dead letter.
 pub(super) fn delivery_loop() -> Response {
     Response::fixed(422, "{\"error\":\"delivery_loop\"}")
 }
@@ -166,8 +166,9 @@ pub(super) fn head_too_large(limit: HeadLimit) -> Response {
     )
 }
 
-/// 507 for a hook that `on_intake_down: keep` has stored, but whose commit is incomplete. A proxy passes a 503 on
-/// to another node, which would deliver the event too. Neither nginx nor HAProxy can do that with a 507.
+/// 507 for a hook that has only one of its two copies, but that `on_intake_down: keep` has stored and will deliver. The
+/// status is not 503, because a proxy may repeat such a request at another node, which would deliver the event too.
+/// Neither nginx nor HAProxy can repeat a request after a 507.
 pub(super) fn kept(outcome: Outcome, intake_retry_after_s: u64) -> Response {
     incomplete(507, outcome, intake_retry_after_s)
 }

@@ -120,7 +120,8 @@ impl<D: Disk> Ingest<D> {
             self.report_accepted(item, known.unwrap_or_default(), commit_us);
             return true;
         }
-        // The body has left the CPU cache during the commit, so it is examined last.
+        // A gzip body is never small, because it can expand. That check reads the body, which has left the CPU cache
+        // during the commit, so it is made only if the headers alone do not give the event type.
         let is_small = || body.len() <= SMALL_BODY_BYTES && !body.starts_with(b"\x1f\x8b");
         (parts.iter().all(|part| matches!(part, TypePart::Header(_))) || is_small())
             && self

@@ -22,10 +22,10 @@ use super::verify::Reason;
 
 /// Cached certificates per core; the least recently used one is evicted.
 const CACHED_MAX: usize = 64;
-/// The limit on a core's concurrent downloads, for a request whose client has already started one of them.
+/// A client that already has a download running can start another only while the core runs fewer than this many.
 const DOWNLOADS_MAX: usize = 4;
-/// The higher limit for a client that has no download running, so that a stranger's downloads cannot block the
-/// provider's.
+/// A client that has no download running can start one while the core runs fewer than this many. The limit is higher,
+/// so that one stranger's downloads cannot block the provider's.
 const FIRST_DOWNLOADS_MAX: usize = 16;
 const URL_BYTES_MAX: usize = 2048;
 /// The largest response that is read from a provider.
@@ -197,8 +197,8 @@ fn strip_directory<'a>(url: &'a str, directory: &str) -> Option<&'a str> {
     let Some((before, after)) = directory.split_once(AWS_REGION) else {
         return url.strip_prefix(directory);
     };
-    // IMPORTANT: a region has digits only at its end. `sns.s3-us-west-2.amazonaws.com` is a
-    // customer's S3 bucket.
+    // IMPORTANT: the placeholder must match only a real AWS region, which has digits only at its end. A looser match
+    // would trust `sns.s3-us-west-2.amazonaws.com`, which is an S3 bucket that a customer controls.
     let (region, rest) = url.strip_prefix(before)?.split_once(after)?;
     let (name, number) = region.rsplit_once('-')?;
     let is_name = name.contains('-') && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'-');

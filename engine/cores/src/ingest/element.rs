@@ -63,9 +63,9 @@ impl Element {
         &self.piece.body
     }
 
-    /// Why the lines are invalid, if this is the rest of a batch. The ID of the rest is derived like that of an
-    /// element, so the erasure of the request covers it. It has none of an element's headers, so every reader takes
-    /// it for a whole batch.
+    /// If this is the rest of a batch, returns why its lines are invalid. The rest gets an ID like that of an element,
+    /// so erasing the request also erases it. It gets none of an element's headers, so other code treats it as a batch
+    /// that was stored whole.
     pub fn flaw(&self) -> Option<&ankusa_routing::SplitError> {
         self.piece.flaw.as_deref()
     }
@@ -100,7 +100,8 @@ impl Element {
         if !(has_hash && self.piece.has_own_context) {
             return Ok(key);
         }
-        // Equal bytes under different parents are different events.
+        // The *context* is the data that the element takes from the objects around it in the batch. Equal bodies with
+        // different contexts are different events, so a key that hashes the body must also hash the context.
         let context = hash_of(&self.piece.context, rule, host).await?;
         DedupeKey::of_bytes(&[key.as_bytes(), b":", context.as_bytes()].concat())
             .ok_or(MissingKey::Empty)
@@ -174,11 +175,12 @@ pub fn content_type(of_request: &[u8], rule: &Split) -> &'static [u8] {
     }
 }
 
-/// Returns how the dedupe key of a whole batch or a rest is made: from the hash of its body. With the key of an
-/// element, it could make another batch, or the intact line, a duplicate.
+/// Returns the plan for the dedupe key of a whole batch or a rest, which hashes the body. The plan `of_elements` must
+/// not be used, because it could yield the key of a single element. Another batch, or a corrected line, that has this
+/// key would then be dropped as a duplicate.
 ///
-/// It keeps the parts of the elements' key that come from headers. If that key names the shop in a header, equal bodies
-/// from two shops hold different events.
+/// The parts of `of_elements` that read headers are kept. For example, if a header names the shop, equal bodies from
+/// two shops hold different events.
 pub(super) fn key_of_whole(of_elements: &KeyPlan) -> KeyPlan {
     let hash = KeyPlan::BodySha256;
     match of_elements {
@@ -201,7 +203,9 @@ async fn hash_of(json: &[u8], rule: &Split, host: &dyn Host) -> Result<DedupeKey
     .await
 }
 
-/// Whether the new hook `id` is known to have another body than `original`.
+/// Whether the fingerprints in the two IDs show that the new hook `id` has another body than `original`. Only 12 bits
+/// of an element's fingerprint are compared if the other bits may hold its group or its position. The result is false
+/// if the fingerprints were computed over different parts of the body.
 pub(super) fn bodies_differ(source: &Source, original: HookId, id: HookId) -> bool {
     let Some(rule) = source.split().filter(|_| element_id::is_derived(id)) else {
         return fingerprint::differ(original, id);
@@ -296,8 +300,9 @@ impl<'a> StoredBatch<'a> {
             };
             let url = Url::of(self.source, hook.target);
             key = key.map(|key| url.scope(key, self.source));
-            // A *mismatch* had the key of another hook, but another body or URL, and needs a key of its own. The
-            // key of a whole batch has the hash of its body, so only its URL can have differed.
+            // A *mismatch* is a hook that arrived with the key of another hook, but with another body or URL. Its
+            // elements need keys of their own too. The key of a whole batch includes the hash of its body, so only the
+            // URL can have differed, and the new key is derived from the URL.
             if hook.is_mismatch() {
                 key = key.map(|key| key.of_mismatch(url.hash().as_bytes()));
             }

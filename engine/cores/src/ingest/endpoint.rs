@@ -157,14 +157,15 @@ impl Endpoint {
             .then(|| [query, b"&", head.method(), hex::encode(path).as_bytes()].concat())
     }
 
-    /// Applies the source's `response` settings to the standard success response. `filled` is the result of its template.
+    /// Applies the source's `response` settings to the standard success response. `filled` is the response body with
+    /// its placeholders replaced, if it has any.
     pub(super) fn success(&self, standard: Response, filled: Option<Bytes>) -> Response {
         let response = match filled {
             Some(body) => echo::without_sniffing(self.configured(standard, &body)),
             None => self.configured(standard, b""),
         };
         match self.accepts(b"GET") {
-            // A cache must not acknowledge a hook.
+            // If a cache answered a repeated GET, the provider would get a 2xx for a hook that the node never saw.
             true => response.header("Cache-Control", HeaderValue::Static("no-store")),
             false => response,
         }

@@ -1,7 +1,8 @@
 //! Collects the *gaps* that one core has noticed: the periods in which an event may have been missed.
 //!
-//! A request that is dropped at a limit has no known source, and may be from a stranger. It becomes a gap only if its
-//! client also sends verified requests, so the addresses of both kinds of clients are kept.
+//! A request that is dropped at a limit has no known source, and may be from a stranger. It becomes a gap only if the
+//! same address also sends verified requests. To find that out, the core keeps the addresses of dropped requests and
+//! those of verified requests.
 //!
 //! Runs on the request's core, where a lock is not needed. `ankusa_health::gaps` collects the result every second.
 

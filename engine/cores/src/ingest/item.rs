@@ -3,9 +3,9 @@
 //! The request's task and the shard's committer share one [`IngestItem`]. The committer encodes the hook from it, and
 //! *settles* it with a *verdict*, the result of the commit, which wakes the request's task.
 //!
-//! A *claim* reserves the hook's dedupe key during the commit. Once the hook is queued, the item ends that claim, so
-//! the claim is settled even if the client has disconnected. In `dual` mode, a hook is *carried* if one of its two
-//! copies has failed and the node keeps trying to make it. Runs on the request's core.
+//! A *claim* reserves the hook's dedupe key during the commit. Once the hook is queued, the item keeps or frees that
+//! key according to the verdict, even if the client has disconnected. In `dual` mode, a hook is *carried* if one of its
+//! two copies has failed and the node keeps trying to make it. Runs on the request's core.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -256,8 +256,9 @@ impl Item for IngestItem {
     }
 
     fn record_bytes(&self) -> usize {
-        // IMPORTANT: this must be an upper bound, or the hook may not fit the WAL write that was sized for it. A
-        // header has at least three bytes of overhead in the request, and eight in the record.
+        // IMPORTANT: this must be an upper bound, or the hook may not fit the WAL write that was sized for it. A header
+        // has at least three bytes of overhead in the request, and eight in the record, so `per_header` adds the
+        // difference.
         let head = self.request.head_bytes().len();
         let headers = self.request.head().headers().count();
         let element = self.tags.as_ref().and_then(|tags| tags.element.as_ref());
@@ -288,8 +289,8 @@ impl Item for IngestItem {
     }
 
     fn wants_log(&self) -> bool {
-        // A hook that every sink skips is logged too, because its archive entry and dedupe key must survive the
-        // host.
+        // A hook that every sink skips is published to the intake log too, because its archive entry and dedupe key
+        // must survive the loss of the host.
         self.source.archive || !self.source.sinks.is_empty()
     }
 

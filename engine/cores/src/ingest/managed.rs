@@ -61,7 +61,8 @@ impl ManagedTable {
         cached.or_else(|| self.build(str::from_utf8(key).ok()?))
     }
 
-    /// Whether the settings log may have sources that the node has not read yet, as after a restore.
+    /// Whether there may be managed sources that this node has not yet read from the fleet's shared settings, as after
+    /// a restore.
     pub(super) fn may_be_incomplete(&self) -> bool {
         let managed = &self.config.managed;
         managed.pauses().is_held() && (managed.is_writable || managed.count() > 0)
@@ -115,7 +116,9 @@ impl ManagedTable {
             );
         });
         let mut source = built.ok()?;
-        // The file's limit may have been lowered since the source was stored. The limit of a preset always fits.
+        // The body limit in the configuration file may have been lowered since the source was created, so cap the
+        // source's own `max_body_bytes`. A limit that comes from a preset needs no cap, because the node's buffers are
+        // always large enough for it.
         if settings.as_written().max_body_bytes.is_some()
             && let Some(bytes) = &mut source.endpoint.config.max_body_bytes
         {

@@ -184,7 +184,9 @@ impl SourceTable {
             sources().for_each(|source| index.add(&source.endpoint.config.verify));
             index
         };
-        // Scanners try passwords at every path, and some crawlers sign their GET requests.
+        // An unknown credential is no mark here, because scanners try passwords at every path. A signature header
+        // counts only with a method that has a body or a path that looks like a source's, because some crawlers sign
+        // their GET requests.
         let is_marked = (matches!(route, Route::UnknownSource) || has_body(head))
             && is_signed(head)
             || self.credentials.get_or_init(index).has_credential_in(head);

@@ -9,12 +9,12 @@ use std::cell::Cell;
 use ankusa_runtime::JUMP_MS;
 use ankusa_wal::HookId;
 
-/// The lowest value of the counter. Releases up to 0.2.0 start it below 256, so this bit marks the ids whose
-/// *fingerprints*, the body checksums in their last bytes, can be compared between nodes. The id of one part of a
-/// split request lacks the bit too.
+/// The lowest value of the counter, which has only its highest bit set. That bit shows that the ID's *fingerprint*, the
+/// checksum of the body in its last bytes, can be compared between nodes. It is clear in the IDs of releases up to
+/// 0.2.0, whose counter starts below 256, and in the ID of one part of a split request.
 const COUNTER_MIN: u16 = 0x0800;
 
-/// Whether the id was made by a release after 0.2.0.
+/// Whether the ID has the bit of `COUNTER_MIN`, so that its fingerprint can be compared.
 pub(super) fn is_current_format(id: HookId) -> bool {
     u16::from_be_bytes([id.0[6], id.0[7]]) & COUNTER_MIN != 0
 }

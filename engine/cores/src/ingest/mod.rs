@@ -1,8 +1,9 @@
 //! Handles a request on the ingest port: route, check the size, read the body, verify, claim the
 //! dedupe key, commit, respond.
 //!
-//! A request refused before the commit stores nothing. A success response is sent only after the
-//! commit is complete in every place that the mode promises. Each connection is one task on its core.
+//! A request refused before the commit stores nothing. A success response is sent only after the commit is complete in
+//! every place that `wal.type` requires: the WAL, the WAL and the intake log, or all sinks. Each connection is one task
+//! on its core.
 
 mod acceptor;
 mod answers;

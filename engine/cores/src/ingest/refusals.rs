@@ -17,8 +17,8 @@ pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 const PATH_BYTES_MAX: usize = 200;
 
-/// Logs a request for an unknown path. `POST` has its own rate limit, so that crawlers do not hide a
-/// misdirected hook.
+/// Logs a request for an unknown path. A `POST`, or a request that looks like a hook, gets a log line with a separate
+/// rate limit, so that the requests of crawlers do not hide it.
 pub(super) fn not_found(head: &Head<'_>, is_hook: bool) {
     let path = head.path();
     let path = path[..path.len().min(PATH_BYTES_MAX)].escape_ascii();
@@ -97,7 +97,8 @@ pub(super) fn timeout() {
     );
 }
 
-/// Logs a request that was dropped at a limit, and returns the reason to count. The port logs failed handshakes.
+/// Logs a request that was dropped at a limit, and returns the reason to count. A failed TLS handshake or PROXY
+/// protocol header is not logged here, because the listener logs it.
 pub(super) fn unserved(cause: Unserved, client: IpAddr) -> UnservedReason {
     let (reason, limit) = match cause {
         Unserved::ConnectionLimit => (UnservedReason::ConnectionLimit, "http.limits.connections"),

@@ -52,6 +52,8 @@ pub(super) async fn route(
     hook: &NewHook,
     kept: HeaderSet,
 ) -> Route {
+    // First try to finish without yielding, which needs no allocation. If another task is due, that attempt is
+    // abandoned, and the work starts again below in a future that can yield.
     let give_up = || async {
         if host.must_yield() {
             pending::<()>().await;

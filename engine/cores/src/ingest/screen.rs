@@ -35,7 +35,7 @@ pub enum Screening {
         /// The position of the secret that has verified it. `None` if the source has no verification.
         secret_index: Option<usize>,
     },
-    /// Verification failed; store it as a flagged hook.
+    /// Verification failed; store it as a hook anyway, with a flag that says so.
     Flag(Reason),
     /// Verification failed; keep it in quarantine.
     Quarantine(Reason),
@@ -78,7 +78,7 @@ impl Source {
         self.screen_with(request, now_s, host, None).await
     }
 
-    /// Like [`Source::screen`], and hashes the body together with those of other requests.
+    /// Like `screen`. If `hasher` is set, it hashes the body together with those of other requests, which is faster.
     pub(super) async fn screen_with(
         &self,
         request: &Request,

@@ -33,7 +33,7 @@ pub struct Source {
     pub name: Box<[u8]>,
     /// Verifies the source's requests.
     pub verifier: Verifier,
-    /// Whether a verified `url_verification` is answered instead of stored.
+    /// Whether the source answers Slack's endpoint checks, such as `url_verification`, instead of storing them.
     pub(crate) answers_challenge: bool,
     /// What happens to a request that fails verification.
     pub on_verify_failure: OnVerifyFailure,
@@ -47,7 +47,8 @@ pub struct Source {
     pub sinks: Box<[SinkNo]>,
     /// Whether a sink has `forward: [credentials]`.
     pub(super) stores_credentials: bool,
-    /// The `signature_key` of a sink that has one.
+    /// Set if a sink signs its deliveries as the provider does. Such a delivery can reuse a signature that was
+    /// verified.
     pub(super) signature_key: Option<ankusa_config::Secret>,
     /// Set only in the copy that receives one test hook.
     pub(super) test: Option<super::test_hook::Test>,
@@ -78,7 +79,8 @@ impl Source {
     ) -> Result<Source, String> {
         let (tenant, name) = (source.tenant.as_bytes(), source.name.as_bytes());
         let fault = |why: String| format!("sources.{}: {why}", source.name);
-        // A reload can add such a source while `archive.enabled` still waits for a restart.
+        // A source without sinks needs the archive. The configuration checks that, but a reload can add such a source
+        // while a change of `archive.enabled` still waits for a restart.
         if source.sinks.is_empty() && !config.archive.enabled {
             return Err(fault("has no sinks, and the archive is not running".into()));
         }
@@ -184,7 +186,8 @@ pub struct SourceTable {
     /// The certificate cache of the managed sources that choose their own certificate URLs.
     tenant_certificates: Rc<Certificates>,
     managed: OnceCell<ManagedTable>,
-    /// The tokens and passwords of the sources in `all`. Built for the first request to an unknown path.
+    /// The tokens and passwords of the sources in `all`. A request to an unknown path that has one of them is a
+    /// misdirected hook. The index is built for the first request to such a path.
     pub(super) credentials: OnceCell<super::verify::index::CredentialIndex>,
     /// The sources of the configuration file, in its order.
     pub all: Vec<Rc<Source>>,

@@ -9,8 +9,8 @@ use ankusa_wal::format::filter_mark::FilterMark;
 
 use super::element::Element;
 
-/// The optional facts of one hook. Only the hooks of a source with `split` or `group_by` have them, and those for
-/// which another field here is set.
+/// The optional facts of one hook. A hook has no `Tags` at all unless its source has `split` or `group_by`, or one of
+/// the other fields applies to it.
 #[derive(Default)]
 pub(super) struct Tags {
     pub(super) group: GroupKey,
@@ -20,6 +20,7 @@ pub(super) struct Tags {
     pub(super) event_sinks: Box<str>,
     /// For a mismatch, the hook that had its dedupe key.
     pub(super) mismatch_of: Option<ankusa_wal::HookId>,
+    /// For a request with a query, the reservation of the dedupe key that it would have without that query.
     pub(super) bare_key: Option<Box<super::pipeline::bare_key::BareClaim>>,
     pub(super) filter_mark: Option<FilterMark>,
     pub(super) element: Option<Element>,

@@ -15,7 +15,8 @@ use super::pipeline::Admitted;
 use super::{Ingest, Source};
 
 pub(super) struct Test {
-    /// The hook is stored as unverified, so no sink signs it as the provider.
+    /// Whether verification is skipped. The hook is then stored as unverified, so no sink adds the provider's signature
+    /// to it.
     pub(super) skips_verification: bool,
     /// The ID of the hook, or of its first element, once it is committed.
     pub(super) first_id: OnceCell<HookId>,

@@ -31,15 +31,15 @@ const PATH_BYTES_MAX: usize = 160;
 pub struct Counts {
     /// New hooks and duplicates.
     pub accepted: u64,
-    /// The accepted requests that came from `ankusa send`. It has the node's own secret, so they do not show that the
-    /// provider's requests pass.
+    /// The accepted requests that came from `ankusa send`. That command signs with the secret from the node's own
+    /// configuration, so its requests do not show that the provider's requests pass.
     pub tests: u64,
     /// The refused requests, indexed by [`Refusal`].
     refused: [u32; Refusal::ALL.len()],
     /// The refused requests that look like a provider's and not like a scanner's, by [`Cause`].
     marked: [u32; Cause::ALL.len()],
-    /// The stray requests from outside `allow_from`. They are counted only if the source expects no mark, so that
-    /// they may be the provider's.
+    /// The stray requests from outside `allow_from`. They are counted only if the source expects nothing in particular
+    /// in a hook, because only then can a stray request be the provider's.
     strays_outside: u32,
     /// Requests that were put in quarantine, which are neither accepted nor refused.
     pub quarantined: u64,
@@ -91,7 +91,7 @@ impl Counts {
     }
 
     /// The number of refusals with this cause that count towards a warning: the marked ones and, for verification,
-    /// `strays_outside`. A source with `allow_from` may expect no mark, not even a body.
+    /// `strays_outside`.
     pub fn plausible(&self, cause: Cause) -> u64 {
         match cause {
             Cause::Verification => self.marked(cause) + u64::from(self.strays_outside),
@@ -112,7 +112,8 @@ pub struct Delta {
     pub all: Counts,
     /// The refused and quarantined requests after the last accepted request.
     pub trailing: Counts,
-    /// A quarantined hook has passed verification. Like an accepted request, it ends the trailing ones.
+    /// Whether a quarantined hook was *released*, that is, has passed verification on a later attempt. Like an accepted
+    /// request, that resets `trailing`.
     pub has_release: bool,
     /// The time of the last accepted request or release.
     pub accepted_us: Option<i64>,

@@ -19,9 +19,11 @@ use super::pipeline::accept::NewHook;
 /// How the node notices that a request repeats an event with another query.
 pub(super) enum UrlCheck {
     None,
-    /// The copy has the same key, and this checksum of the URL differs.
+    /// The query is not part of the dedupe key, so a repeat has the same key. It is recognized by comparing this
+    /// checksum of the URL with that of the first request.
     Checksum(u32),
-    /// The copy has another key, so each request with a query also claims this one, which lacks the query.
+    /// The query is part of the dedupe key, so a repeat has another key. Each request with a query therefore also
+    /// reserves this key, which lacks the query, and a repeat finds it taken.
     BareKey(Box<DedupeKey>),
 }
 
@@ -115,7 +117,8 @@ pub(super) fn checksum(bytes: &[u8]) -> u32 {
     crc.sum()
 }
 
-/// Lets `status` notice retries that `dedupe.per_url` takes for new events. `key` does not include the URL.
+/// With `dedupe.per_url`, a provider that changes the query on each retry has every retry accepted as a new event. This
+/// function records the request so that `status` can warn about that. `key` does not include the URL.
 pub(super) fn watch_for_retries(hook: &NewHook, key: &DedupeKey) {
     if hook.source.endpoint.config.urls != UrlRule::Separate {
         return;

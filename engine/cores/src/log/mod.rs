@@ -75,7 +75,8 @@ impl Intake {
         self.status.state(&self.log)
     }
 
-    /// Whether hooks are accepted. A wrong setting that cannot lose a record only makes the node unready.
+    /// Whether hooks are accepted. This can be true while the node is unready, because a wrong topic setting stops
+    /// hooks only if it could lose records.
     pub fn accepts_hooks(&self) -> bool {
         self.status.phase() == Phase::Serving
             && self.log.breaker() == BreakerState::Closed

@@ -34,7 +34,7 @@ pub struct Topic {
     pub expected: Expected,
     /// With JetStream, the command that creates the stream.
     stream_command: Option<String>,
-    /// The name of the brokers' product.
+    /// `Kafka` or `JetStream`, for messages. `None` for a log without brokers.
     pub service: Option<&'static str>,
     /// The brokers require TLS or a login.
     pub is_secure: bool,

@@ -34,7 +34,7 @@ impl ArchivedSeqs {
     /// Records that the hooks with these seqs were sent. None of them was received before `oldest_ms`.
     pub fn extend(&mut self, seqs: &[Seq], oldest_ms: u64) {
         for &Seq(seq) in seqs {
-            // A scan can find older hooks after newer ones were sent.
+            // Seqs can arrive out of order, because an older hook can be sent to the archive after newer ones.
             let at = self.runs.partition_point(|run| run.seqs.start <= seq);
             match at.checked_sub(1).map(|before| &mut self.runs[before]) {
                 Some(run) if seq < run.seqs.end => {}
@@ -54,7 +54,8 @@ impl ArchivedSeqs {
         self.runs.drain(..self.runs.len().saturating_sub(RUNS_MAX));
     }
 
-    /// The runs that the archive has stored, and that may have a hook from `oldest_live` on.
+    /// Returns the runs that the archive has stored, without the seqs below `oldest_live`, the oldest hook that the WAL
+    /// still holds.
     pub fn stored(&self, oldest_live: Seq) -> Vec<Run> {
         let end = self.first_pending.map_or(u64::MAX, |seq| seq.0);
         let runs = self.runs.iter().map(|run| Run {
@@ -64,7 +65,7 @@ impl ArchivedSeqs {
         runs.filter(|run| !run.seqs.is_empty()).collect()
     }
 
-    /// Adds the result of [`ArchivedSeqs::stored`] in an earlier process.
+    /// Adds the runs that `stored` returned in an earlier process.
     pub fn restore(&mut self, earlier: Vec<Run>) {
         for mut run in earlier.into_iter().rev() {
             run.seqs.end = self

@@ -1,8 +1,9 @@
 //! Keeps the dedupe rows on disk within `dedupe.max_keys` for all shards together.
 //!
-//! Rows are dropped by file. Each shard counts the rows outside its oldest file. When those reach
-//! the limit, the shard with the node's oldest file drops it. The newest keys of the node therefore
-//! survive a restart, whichever shards received them.
+//! A *row* is one stored dedupe key, and rows can be dropped only a whole file at a time. Each shard counts its rows
+//! except those in its oldest file. When the sum over all shards reaches the limit, the node's oldest file is no longer
+//! needed, and its shard drops it. The newest keys of the node therefore survive a restart, whichever shards received
+//! them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

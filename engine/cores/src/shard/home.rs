@@ -26,7 +26,8 @@ pub struct HomeKeeper {
     system: System,
 }
 
-// The only state behind `system` is that of a simulation.
+// Only `system` keeps these traits from being derived. It has no state outside a simulation, so a panic cannot leave it
+// inconsistent.
 impl std::panic::UnwindSafe for HomeKeeper {}
 impl std::panic::RefUnwindSafe for HomeKeeper {}
 

@@ -46,10 +46,11 @@ pub struct Shard<D: Disk> {
     pub dispatch: Dispatch<StoreBacklog<D>>,
     /// The size of one segment.
     pub segment_bytes: u64,
-    /// For each `tenant/source` and sink whose hourly counts did not add up at the last check, the difference.
-    /// `status` reports these.
+    /// The sinks whose hourly counts of hooks did not add up at the last check. Each entry has `tenant/source`, the
+    /// sink's name and the difference. `status` reports them.
     pub differences: RefCell<Vec<((String, String), u64)>>,
-    /// The seqs that this shard has sent to the archive, so that a search need not read those hooks from the WAL.
+    /// The numbers of the hooks that this shard has sent to the archive, so that a search need not read those hooks
+    /// from the WAL.
     pub archived: RefCell<archived::ArchivedSeqs>,
     /// What routing has found in the bodies of the newest hooks, so that the archive need not parse them again.
     pub body_scans: Rc<ankusa_routing::BodyScans>,
@@ -115,9 +116,9 @@ pub fn store_config(
         stall_ms: wal.stall_ms,
         relocate_below_percent: wal.relocate_below_percent,
         dedupe_keys_max: (config.dedupe.max_keys / homes).max(1),
-        // An idle shard writes an empty frame to record that its last groups are durable, unless a new group does
-        // so first. With more shards, each waits longer for its next group, so the idle time grows with their
-        // number.
+        // Each group records that the earlier groups are durable. If no group follows within this time, the shard
+        // writes an empty frame for that purpose. With more shards, each gets new hooks less often, so the time grows
+        // with their number to avoid needless writes.
         idle_claim_ms: (25 * shards).clamp(100, 1000),
         ..StoreConfig::default()
     }

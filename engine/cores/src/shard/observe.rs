@@ -26,7 +26,8 @@ use crate::ingest::Observer;
 use crate::ingest::verify::Reason;
 use crate::shard::dedupe_window::WindowMonitor;
 
-/// How often a core checks claim timeouts and retries the messages in its outboxes.
+/// The interval of the sweep. Besides updating the gauges, it ends the waits for a dedupe key that have timed out, and
+/// resends the messages that did not fit into another core's inbox.
 pub const SWEEP: Duration = Duration::from_millis(100);
 
 /// A sweep that is late by more than this means that the core stalled.

@@ -21,7 +21,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The history looks up the sink of an event within this time.
+/// The event history on disk converts the sink number of an event to its name within this time. The number of a younger
+/// event must therefore not be freed.
 const HISTORY_DELAY_MS: u64 = 3_000;
 
 /// A source in memory, which may still store hooks for its sinks.
@@ -102,8 +103,8 @@ impl<D: Disk> Shard<D> {
             }
             host.sleep(POLL_INTERVAL).await;
         }
-        // After this flush the names are durable, and the hooks of finished requests are stored or still wait for
-        // one of their two copies.
+        // After this flush, the names are durable, and each hook of a finished request is either in the store or still
+        // waiting for its copy in the WAL or the intake log. The sinks of the waiting hooks are marked as used below.
         if !self.commit.flush(WAIT_TIMEOUT).await {
             return;
         }
@@ -133,7 +134,9 @@ impl<D: Disk> Shard<D> {
 
     /// Takes the checkpoints after which the numbers of freed names can be assigned again.
     pub async fn reuse_sink_numbers(&self) {
-        // The history in memory has only the numbers of sinks. The one on disk has their names.
+        // The history in memory identifies sinks by number, so it must forget the hooks whose events have a freed
+        // number. Otherwise it would show them under the next sink that gets the number. The history on disk has the
+        // names, and is not affected.
         let forget_events = async {
             let mut hooks = BTreeSet::new();
             self.each_event(|event| {

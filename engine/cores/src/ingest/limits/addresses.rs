@@ -1,7 +1,8 @@
 //! The token buckets that limit the rate of each client address, in a lock-free table of fixed size.
 //!
-//! An address hashes to a set of entries. A new address replaces the entry whose bucket is closest
-//! to full, so a flood of new addresses does not make the node forget the busiest clients.
+//! An address hashes to a set of entries. A bucket is full when its client has sent nothing recently. A new address
+//! replaces the entry whose bucket is closest to full, so a flood of new addresses does not make the node forget the
+//! busiest clients.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;

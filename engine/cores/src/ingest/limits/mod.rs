@@ -4,7 +4,8 @@
 //! tenant and node are charged after it, so that forged requests cannot use up their rates.
 //!
 //! A tenant's *backlog* is its undelivered hooks, and its *quota* limits them. A *lease* counts a new hook in that
-//! backlog until the store does. Each core has its own [`Limiter`], and all share the node's [`RateLimits`].
+//! backlog until the hook is stored, after which the shard counts it. Each core has its own [`Limiter`], and all share
+//! the node's [`RateLimits`].
 
 mod addresses;
 mod bucket;
@@ -95,8 +96,8 @@ impl Limiter {
             .map(Lease::new)
     }
 
-    /// An empty lease of the room for the tenant's mismatches, if it has a quota. A mismatch is a request that has
-    /// the dedupe key of another hook, but another body or URL.
+    /// An empty lease of the separate budget for the tenant's mismatches, if the tenant has a quota. A mismatch is a
+    /// request that has the dedupe key of another hook, but another body or URL.
     pub(super) fn mismatches(&self, source: &Source) -> Option<Lease> {
         let budget = self.node.of_source(source, &*self.host).mismatches.clone();
         budget.map(Lease::new)

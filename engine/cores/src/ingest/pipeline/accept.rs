@@ -56,7 +56,8 @@ pub(in crate::ingest) struct NewHook {
     pub(in crate::ingest) verification: Verification,
     /// The start of the request's deadline.
     pub(in crate::ingest) started_us: u64,
-    /// What only some hooks have: a `group_by` group, a place in a split request, or a mark.
+    /// What only some hooks have, such as a `group_by` group, a position in a split request, or the fact that the hook
+    /// is a mismatch.
     pub(in crate::ingest) tags: Option<Box<Tags>>,
     /// Set if the request is refused, but `on_intake_down: keep` has stored all of it.
     pub(in crate::ingest) was_kept: bool,
@@ -127,9 +128,9 @@ impl NewHook {
         ([&self.source.tenant, &self.source.name], claim)
     }
 
-    /// Given why the claim has failed, returns the hook that has the key, so that this one can be checked for being
-    /// a mismatch of it. A carried holder is returned only if this hook is kept in an outage. Otherwise the request
-    /// is refused, and its sender retries.
+    /// After this hook's claim has failed with `why`, returns the hook that holds the key, so that the caller can check
+    /// whether this one is a mismatch. If the holder is carried, it is returned only if `is_kept_in_outage` is true,
+    /// because any other request is simply refused and its sender retries.
     pub(super) fn holder_to_compare(&self, why: NotStored) -> Option<HookId> {
         match why {
             NotStored::Duplicate(holder) => Some(holder),
@@ -155,9 +156,9 @@ pub(super) struct Submitted {
 /// Why a request has not become a new committed hook.
 #[derive(Clone, Copy)]
 pub(in crate::ingest) enum NotStored {
-    /// This hook has the same dedupe key. The request is acknowledged.
+    /// The committed hook with this ID has the same dedupe key. The request is acknowledged.
     Duplicate(HookId),
-    /// This hook has the same dedupe key, but its commit is incomplete. The request gets 503.
+    /// The hook with this ID has the same dedupe key, but its commit is incomplete. The request gets 503.
     Carried(HookId),
     Unavailable(Outcome),
     /// The request gets 507: under `on_intake_down: keep` the node has the hook and will complete its commit.
@@ -342,7 +343,8 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Claims a key on this node, and then, with fleet dedupe, in Redis.
+    /// Claims a key on this node. With *fleet dedupe*, where all nodes share their keys through Redis, it then claims
+    /// the key there too.
     pub(super) async fn claim(
         &self,
         source: &Source,
@@ -389,8 +391,8 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Repeats in Redis a claim that this node has granted. Returns `None` without fleet dedupe. The claim is freed
-    /// unless the future completes with it.
+    /// Repeats in Redis a claim that this node has granted. Returns `None` without fleet dedupe. If the future fails or
+    /// is dropped, the node's claim is freed.
     #[inline]
     pub(super) fn claim_in_fleet<'a>(
         &'a self,

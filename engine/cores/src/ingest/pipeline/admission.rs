@@ -1,6 +1,6 @@
 //! Queues a hook for its commit, within the limits of its tenant and of the node. A tenant's *quota* limits its
-//! *backlog*, the hooks that are not delivered yet. A *reservation* counts a hook in that backlog while the store does
-//! not. The node limits its commit queue, its live hooks and, in `dual` mode, the hooks that lack a copy.
+//! *backlog*, the hooks that are not delivered yet. A *reservation* counts a new hook in that backlog until the hook is
+//! stored. The node limits its commit queue, its live hooks and, in `dual` mode, the hooks that lack a copy.
 //!
 //! A *batch* is a request that `split` has divided into *elements*, each of which becomes a hook. The limits are
 //! checked for the first element that is not a duplicate, and that result holds for all of them. An admitted batch can
@@ -70,9 +70,9 @@ impl<D: Disk> Ingest<D> {
 
     pub(super) async fn enqueue_element(&self, item: &Rc<IngestItem>, batch: &Admission) -> Queued {
         let since_us = self.host.mono_us();
-        // The first element decides for the whole batch, unless it is a *mismatch*, which has the dedupe key of
-        // another hook but another body or URL. That has been checked against its own limits, and says nothing
-        // about the others.
+        // The first element that gets here is checked against the limits, and its result holds for the whole batch. The
+        // exception is a *mismatch*, which has the dedupe key of another hook but another body or URL. It has already
+        // passed separate limits, so it is queued and the next element decides.
         let Some(decided) = (batch.result.get()).or(item.is_mismatch().then_some(Ok(()))) else {
             let wal = self.commit.wal();
             let has_room = wal.is_none_or(|wal| wal.has_room(batch.size.count));
@@ -165,7 +165,8 @@ impl<D: Disk> Ingest<D> {
 
     fn not_taken(&self, refused: NotTaken) -> NotStored {
         let NotTaken::Intake(reason) = refused else {
-            // Another request may have taken the last place for a live hook since this one was admitted.
+            // The store had room when this request was checked, but another request may have reached
+            // `wal.max_live_hooks` since then. Report that as a full store and not as overload.
             let is_full = self.commit.wal().is_some_and(|wal| !wal.has_room(1));
             return NotStored::Unavailable(if is_full {
                 Outcome::StoreFull

@@ -1,12 +1,14 @@
-//! Keeps a signed request from being repeated with another query.
+//! Keeps a signed request from being delivered again if someone repeats it with another query.
 //!
 //! The dedupe key of a request with a query includes that query, and so does the idempotency key that its consumers
-//! get. Most signatures do not cover the query. Such a request therefore also *claims*, or reserves, the *bare
-//! key*, which it would have without a query. If another request has the bare key and this one's own key is free,
-//! this one is a *mismatch*, which is kept as a dead letter and not delivered.
+//! get. Most signatures do not cover the query, so anyone who has captured the request could make it look new by
+//! changing the query. A request with a query therefore also *claims*, or reserves, the *bare key*, which it would have
+//! without a query. If another request has the bare key and this one's own key is free, this one is a *mismatch*, which
+//! is kept as a dead letter and not delivered.
 //!
-//! The bare key is stored with an [alias](element_id::alias) of the hook's ID. A request without a query can thus tell a
-//! copy for another URL from its own earlier attempt, with its usual single claim.
+//! The bare key is stored with an *alias*, a marked form of the hook's ID. The own key of a request without a query is
+//! the bare key. If that request finds an alias there, it knows that the event came earlier with a query. If it finds a
+//! plain ID, it is an ordinary duplicate.
 //!
 //! Invariant: a bare key is kept only after its hook has been committed. Otherwise the retry of a refused request would
 //! be a mismatch. A crash right after the commit, or a recovery from the intake log, can therefore lose the bare key.
@@ -89,7 +91,8 @@ impl<D: Disk> Ingest<D> {
             }
             Err(why) => element_id::without_alias(hook.holder_to_compare(why).ok_or(why)?),
         };
-        // Claims in Redis are tracked by hook ID, so the lookup needs an ID of its own.
+        // The bare key is taken. Find out whether the hook's own key is taken too, by claiming it and freeing it at
+        // once. Claims in Redis are tracked by hook ID, so this claim needs an ID of its own.
         let lookup = self.minter.mint(self.host.wall_ms(), self.host.random());
         match self.claim_as(hook, dedupe, lookup, if_busy).await {
             Ok(unused) => self.claims.release(unused),
@@ -98,7 +101,7 @@ impl<D: Disk> Ingest<D> {
             Err(NotStored::Duplicate(_) | NotStored::Carried(_)) => return Ok(None),
             Err(why) => return Err(why),
         }
-        // A release from quarantine that is repeated can find its own ID.
+        // If a release from quarantine is repeated, the holder can be this very hook, which is no mismatch.
         Ok((original != hook.id).then_some(Mismatch {
             original,
             difference: Difference::Url,

@@ -31,7 +31,8 @@ pub const EXPIRED_STRAY: u8 = tally::CALLER + 10;
 /// The time that one bit of [`REFUSAL_MINUTES`] stands for.
 pub const MINUTE_MS: u64 = 60_000;
 
-/// What is known about the sender of a refused request. The values are stored counters beside [`REFUSED`].
+/// What is known about the sender of a refused request. Each value but `Unchecked` is the number of a stored counter,
+/// which is incremented together with `REFUSED`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Sender {
@@ -71,9 +72,9 @@ impl<D: Disk> Ingest<D> {
     }
 
     pub(super) fn count_for_report(&self, source: &Source, hour: u32, counter: u8) {
-        // The store numbers the sinks, and knows the source of each. Counting by sink number therefore saves a lookup
-        // by name. But the numbers are reused, and only a stored hook proves that the number still belongs to this
-        // source.
+        // The store can find a source faster by the number of one of its sinks than by its name. That shortcut is used
+        // only for an acknowledged hook, because sink numbers are reused, and only a hook that was just stored proves
+        // that the number still belongs to this source.
         let owner = match source.sinks.first() {
             Some(sink) if counter == ACKNOWLEDGED => Owner::SourceOf(*sink),
             _ => Owner::Source(&source.tenant, &source.name),

@@ -2,8 +2,9 @@
 //! is to reserve it during the commit.
 //!
 //! The node cannot tell a different event from a retry with a counter, or from a forged body under a captured
-//! signature. It therefore neither discards nor delivers the request. It commits it with a mark, for which the store
-//! makes it a dead letter, and with a key of its own, so that its retries are duplicates and no consumer skips it.
+//! signature. It therefore neither discards nor delivers the request. It stores the request with a special header,
+//! which makes the hook a dead letter. The hook also gets a dedupe key of its own. Its retries are then duplicates, and
+//! if the operator replays it, the consumer does not mistake it for the first hook.
 //!
 //! Runs on the request's core.
 
@@ -41,7 +42,8 @@ pub(super) struct Mismatch {
 }
 
 impl NewHook {
-    /// Whether `ankusa send` has made up the body. Two such bodies differ in their time.
+    /// Whether `ankusa send` has made up the body. Such bodies contain the current time, so a repeated test would
+    /// otherwise always be a mismatch.
     fn is_generated_test(&self) -> bool {
         self.request.head().header("user-agent") == Some(TEST_AGENT.as_bytes())
             && memchr::memmem::find(&self.request.body, TEST_FIELD.as_bytes()).is_some()
@@ -75,8 +77,8 @@ impl<D: Disk> Ingest<D> {
         earlier: Option<Mismatch>,
     ) -> Option<Mismatch> {
         let difference = match earlier.map(|earlier| earlier.difference) {
-            // An *alias* in place of the holder's ID shows that the event has come with a query, and this request
-            // has none.
+            // The holder's ID is an *alias*, a marked form of the ID, if the event came earlier with a query. This
+            // request has no query, so its URL differs.
             None if element_id::is_alias(holder)
                 && hook.source.endpoint.config.urls != UrlRule::Merge =>
             {
@@ -102,7 +104,8 @@ impl<D: Disk> Ingest<D> {
     pub(super) fn has_other_url(&self, hook: &NewHook, dedupe: &Dedupe, original: HookId) -> bool {
         let first = || (self.services.recent_urls).get(hook.source.name_hash, original);
         matches!(dedupe.url, UrlCheck::Checksum(own) if first().is_some_and(|first| first != own))
-            // The query of such a request is compared as its body.
+            // If a request has no body, as with a GET, its query takes the place of the body. A different query is then
+            // a difference of the body and not of the URL.
             && hook.source.endpoint.query_as_body(&hook.request).is_none()
             && !planted!(CopyForOtherUrlIsDiscarded)
     }

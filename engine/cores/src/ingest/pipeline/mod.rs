@@ -118,11 +118,11 @@ pub struct Ingest<D: Disk> {
     /// Recent 401 responses that are not reported yet, because the client may repeat the request with Basic
     /// credentials.
     challenges: refusal::challenge::Waiting,
-    /// Lets one request at a time hold a large decompressed body for filters or `group_by`.
+    /// Limits memory by letting only one request at a time hold a large decompressed body for filters or `group_by`.
     pub(super) request_turns: ankusa_routing::RequestTurns,
 }
 
-/// The parts of a pipeline that it can do without. The default has none of them.
+/// The optional parts of a pipeline. The default has none of them.
 pub struct Services<D: Disk> {
     /// The requests that were refused before the cores served. Only core 0 records them.
     pub startup_refusals: Option<std::sync::Arc<crate::ingest::StartupRefusals>>,

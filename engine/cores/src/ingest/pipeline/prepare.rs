@@ -69,8 +69,9 @@ impl<D: Disk> Ingest<D> {
     pub(super) async fn dedupe_key(&self, hook: &NewHook) -> Option<Dedupe> {
         let (request, source) = (&hook.request, &hook.source);
         let (plan, ttl_s) = source.dedupe.as_ref()?;
-        // A request that could not be split, or the invalid lines of one, must not get the key of an element. That key
-        // could make another batch, or the intact line, a duplicate.
+        // If a source has `split` but this hook is no element, it is a request that could not be split, or the invalid
+        // lines of one. Its key must come from the hash of its body. The source's own plan could yield the key of a
+        // single element, and that element would be dropped as a duplicate when it arrives again.
         let is_whole = source.split().is_some() && hook.element().is_none();
         let of_whole = is_whole.then(|| key_of_whole(plan));
         let plan = of_whole.as_ref().unwrap_or(plan);
@@ -105,8 +106,9 @@ impl<D: Disk> Ingest<D> {
             key = element.key(key, rule, &*self.host).await;
         }
         let counts = &source.counts.keys;
-        // Count found and missing keys for the source. Test hooks do not count: `ankusa send` always includes the key,
-        // which says nothing about the real sender.
+        // Record for `status` whether the key was found. A found key is skipped while the counts are healthy, because
+        // it would not change them. Test hooks do not count, because `ankusa send` always includes the key, which says
+        // nothing about the real sender.
         if (key.is_err() || !counts.is_healthy()) && !is_whole && source.test.is_none() {
             match &key {
                 Ok(_) if head.header("user-agent") == Some(TEST_AGENT.as_bytes()) => {}

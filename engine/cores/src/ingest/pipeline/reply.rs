@@ -1,12 +1,13 @@
 //! Returns the response of a sink to the request that caused the delivery. The shard's *dispatcher*, which schedules
 //! the deliveries, passes that response here.
 //!
-//! The delivery of an event is an ordinary one. The request only observes its first attempt, so a missed reply
-//! or a closed connection cannot lose the hook.
+//! A request that is not a decision is an *event*, and is delivered and retried as usual. The request only observes the
+//! first attempt, so a missed reply or a closed connection cannot lose the hook.
 //!
-//! A *decision* is a request whose provider acts on the answer, such as a card authorization. It never gets the node's
-//! own 2xx. It is stored with `DECISION_MARK` as its first header, which keeps the dispatcher from sending it after its
-//! request has ended.
+//! A *decision* is a request whose provider acts on the answer, such as a card authorization. It gets the sink's answer
+//! or an error. It gets the node's own 2xx only if the rule for decisions is a default and the sink's filter leaves the
+//! request out. It is stored with `DECISION_MARK` as its first header, which keeps the dispatcher from sending it after
+//! its request has ended.
 //!
 //! Runs on the core that received the request.
 

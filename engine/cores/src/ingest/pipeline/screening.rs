@@ -92,8 +92,8 @@ impl<D: Disk> Ingest<D> {
                 source.endpoint.success(response, filled)
             }
             Err(kind) => {
-                // Only a request that failed verification is certainly intact. Otherwise the commit may have moved it
-                // out.
+                // Pass the request's content on only if it failed verification. In the other cases, the commit may
+                // already have moved the content out of `request`.
                 let request = matches!(kind, Kind::Unverified(_)).then_some(&*request);
                 self.refuse(Refusal {
                     kind,

@@ -14,7 +14,7 @@ use ankusa_ring::lock;
 use ankusa_runtime::names::SourceId;
 use ankusa_runtime::{Rate, TokenBucket, is_within_share};
 
-/// Takes a token for one hook from a source's bucket, if there is one.
+/// Takes a token for one hook from a source's bucket. Returns false if the bucket has none left.
 pub(super) fn admit(bucket: &TokenBucket, now_ns: u64, config: &QuarantineConfig) -> bool {
     let rate = Rate {
         token_ns: (1_000_000_000 / config.rate) as f64,
@@ -101,7 +101,8 @@ impl QuarantineLimits {
         fits
     }
 
-    /// Whether one more hook of this size is within the tenant's share. Its first hook always is.
+    /// Whether one more hook of this size is within the tenant's share, which is half of the room that the other
+    /// tenants leave. A tenant's first hook always is.
     pub(super) fn has_share(&self, tenant: &str, bytes: u64, config: &QuarantineConfig) -> bool {
         let fits = |own: u64, more: u64, total: &AtomicU64, limit| {
             is_within_share(own + more, total.load(Relaxed).saturating_sub(own), limit)

@@ -64,7 +64,7 @@ pub struct Quarantine<D: Disk> {
     config: Box<dyn Fn() -> Arc<Config>>,
     limits: Arc<QuarantineLimits>,
     buckets: RefCell<HashMap<Vec<u8>, Arc<TokenBucket>>>,
-    /// This core's share in the totals of `limits`: stored hooks and those on their way to disk.
+    /// What this core has added to the totals in `limits`: stored hooks and those on their way to disk.
     counted: Cell<Usage>,
     /// This core's usage by source. Requests, releases and deletions change it at once; other changes need a scan.
     by_source: RefCell<UsageBySource>,
@@ -164,8 +164,9 @@ impl<D: Disk> Quarantine<D> {
         self.by_source.replace(stored);
     }
 
-    /// Frees the room of a hook that has left the quarantine, without waiting for the next scan. If a
-    /// scan has done so already, the counts differ, and cause another.
+    /// Frees the room of a hook that has left the quarantine, without waiting for the next scan. If a scan has already
+    /// left the hook out, it is subtracted twice. `needs_scan` then becomes true, and the next scan corrects the
+    /// counts.
     pub fn free(&self, names: SourceId, bytes: u64) {
         self.refresh();
         let mut by_source = self.by_source.borrow_mut();
@@ -187,7 +188,8 @@ impl<D: Disk> Quarantine<D> {
         self.attributed.set(self.attributed.get() - 1);
     }
 
-    /// Whether verified hooks would keep at least as much of the store as the quarantine has.
+    /// Whether the store can take another quarantined hook of this size. The quarantine may use at most half of
+    /// `wal.max_live_hooks`, and must leave verified hooks at least as much disk space as it uses itself.
     fn leaves_room(&self, bytes: u64, config: &Config) -> bool {
         let total = self.limits.total();
         let has_room = total.hooks < config.wal.max_live_hooks / 2

@@ -1,7 +1,7 @@
 //! Verifies a quarantined hook again and commits it like a new request, under its original id.
 //!
-//! The store ends the quarantined copy in the group that holds the accepted one, so a crash cannot
-//! leave both or neither in a shard.
+//! The store removes the quarantined copy in the same group that writes the accepted one, so a crash cannot leave both
+//! or neither in a shard.
 //!
 //! A *group* is the records that the WAL writes and syncs together. Runs on the core that has the hook.
 
@@ -141,8 +141,8 @@ impl<D: Disk> Ingest<D> {
         match outcome {
             Some(Outcome::Committed) => Ok(released(form, hooks)),
             Some(Outcome::Duplicate) => Ok(released(ReleasedAs::Duplicate, hooks)),
-            // The request failed, but the hook is in the WAL and has left the quarantine. The node keeps publishing
-            // it to the intake log, so it counts as released.
+            // The commit has reported a failure, but the hook is in the WAL and has left the quarantine. The node keeps
+            // publishing it to the intake log, so it counts as released.
             _ if !is_quarantined() => Ok(released(form, hooks)),
             // A release is exempt from every limit in `rate_limits` except the backlog quota.
             Some(Outcome::RateLimited) => Err(NotReleased::Quota(

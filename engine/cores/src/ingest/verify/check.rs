@@ -96,8 +96,8 @@ impl Keys {
                     for mut stream in signatures.filter_map(|s| key.verify_stream(&s).ok()) {
                         stream.update(&reading.before);
                         streams.push((secret_index, stream));
-                        // This prefix is hashed without yielding, so limit it. Real signed headers are far
-                        // shorter.
+                        // The signed bytes before the body are hashed without yielding, once for each stream, so limit
+                        // their total. The signed headers of real providers are far shorter.
                         if reading.before.len() * streams.len() > SLICE_BYTES {
                             return Err(Reason::MalformedSignature);
                         }

@@ -66,7 +66,7 @@ pub(in crate::ingest) async fn verify(
         return scope(None).verify().await;
     };
     let elements = document::find(fields.json()?, path).and_then(Value::as_array);
-    // An empty array proves nothing.
+    // Each element has its own signature, and all must pass. An empty array has no signature, so it fails.
     let mut result = Err(Reason::MissingSignature.into());
     for element in elements.into_iter().flatten() {
         if let Some(host) = host {
@@ -207,7 +207,8 @@ impl<'a> Scope<'a> {
         Err(Reason::NoMatch.into())
     }
 
-    /// Reads the timestamp. If no other field of the body is needed, a scan avoids the parser's limits.
+    /// Reads the timestamp. If it is the only field that the scheme needs from a JSON body, the body is scanned instead
+    /// of parsed, so that the parser's limits on size and values do not apply.
     async fn timestamp(&self, scheme: &Scheme, field: &Field) -> Result<Text<'a>, Reason> {
         let mut scan = match field {
             Field::Json(path) if !scheme.parses_body() => JsonScan::new(path.clone()),
@@ -226,7 +227,8 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// The signed message, one piece for each part of the template. Those that read the URL are empty.
+    /// The signed message, one piece for each part of the template. The pieces for the URL are left empty, because the
+    /// caller tries several spellings of it.
     async fn message(&self, scheme: &'a Scheme, timestamp: &[u8]) -> Result<Vec<Text<'a>>, Reason> {
         let body_hash = scheme
             .body_hash_from
@@ -479,8 +481,9 @@ fn json_lines(object: &Value, names: &[String]) -> Result<Vec<u8>, Reason> {
         let Some(value) = scalar(object.get(name))? else {
             continue;
         };
-        // IMPORTANT: only the first member may span lines. Otherwise a message that was signed for
-        // another audience could be split into different members with the same signature.
+        // IMPORTANT: the signed message separates names and values with line breaks, so only the first value may
+        // contain one. Otherwise a message that was signed for another audience could be split into different members
+        // with the same signature.
         if index > 0 && value.contains(&b'\n') {
             return Err(Reason::MalformedSignature);
         }

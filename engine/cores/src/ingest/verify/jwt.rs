@@ -116,8 +116,8 @@ async fn read_claims(
     Ok(claims)
 }
 
-/// Checks the signature, issuer and audience, and returns the claims. `None` if the token's key may be
-/// missing from `keys`.
+/// Checks the signature, issuer and audience, and returns the claims. Returns `None` if no key fits and the token's key
+/// may be missing from `keys`, so that the caller can download them again.
 fn decode(
     config: &JwtConfig,
     token: &[u8],
@@ -166,8 +166,9 @@ fn check_claims(config: &JwtConfig, claims: &Value, now_s: u64) -> Result<(), Re
     };
     let tolerance_s = config.tolerance_s as f64;
     let has = |name| claims.get(name).is_some();
-    // A token without `exp` is accepted only if it covers the body. It then needs `iat`, unless no issuer or no
-    // audience is configured, because senders whose tokens have no time at all also lack one of those.
+    // A token without `exp` is accepted only if it covers the body. It must then have `iat`, to limit its age. Some
+    // senders put no time at all into their tokens, and those also omit the issuer or the audience. So `iat` is not
+    // required if the source is configured without one of these two.
     let is_minimal = config.issuers.is_empty() || config.audiences.is_empty();
     if !(has("exp") || config.binds_body() && (has("iat") || is_minimal)) {
         return Err(wrong_claim("exp"));

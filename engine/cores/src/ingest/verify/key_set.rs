@@ -1,8 +1,8 @@
 //! Downloads and caches the JSON Web Key Set of one source on one core, or of `admin.oidc`.
 //!
-//! Anyone can send a token with an unknown key ID, so downloads are rate-limited. A token is refused
-//! for an unknown key only on the basis of a download that ended after the token arrived: the issuer
-//! may just have added the key.
+//! Anyone can send a token with an unknown key ID, so downloads are rate-limited. The issuer may just have added a key,
+//! so a token with an unknown key is invalid only if a download that ended after its arrival lacks that key too. If the
+//! rate limit prevents such a download, the result is `Unavailable`, and the sender can retry.
 
 use std::cell::RefCell;
 use std::error::Error;

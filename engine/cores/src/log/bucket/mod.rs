@@ -110,7 +110,8 @@ struct State {
     read_error: Option<AskError>,
     write_error: Option<String>,
     trim_fault: Option<String>,
-    /// When hooks last piled up behind an upload, and its bytes per second.
+    /// When an upload was last so slow or so full that hooks had to wait for it, and the rate of that upload in bytes
+    /// per second.
     saturated: Option<(Instant, u64)>,
     /// The number of trims that have succeeded.
     trims: u64,
@@ -201,8 +202,9 @@ impl BucketLog {
         }
     }
 
-    /// Checks the bucket's conditional writes while the shards open. [`BucketLog::attach`] repeats the check unless it
-    /// has passed, and reports its failure. A directory is not checked, because it may not be mounted.
+    /// Checks in the background, while the shards open, that the bucket refuses to replace an existing object.
+    /// [`BucketLog::attach`] repeats the check unless it has passed, and reports its failure. A directory is not
+    /// checked, because it may not be mounted.
     pub fn check_ahead(&self) {
         self.spawn(|log| {
             let prefix = log.prefix();
@@ -353,7 +355,8 @@ impl BucketLog {
         let found: Result<Option<Bounds>, AskError> = look();
         let mut state = self.state();
         state.note_read(found.clone().err());
-        // The listing may show a write of this process that is not confirmed yet.
+        // If the writer has run meanwhile, the listing may show one of its objects that is not confirmed yet. That
+        // would look like an append by another process, so use the known bounds in that case.
         let is_exact = !is_writing && state.runs == runs;
         let found = match found? {
             Some(found) if is_exact => found,

@@ -8,9 +8,9 @@
 //! | `state/pin-INCARNATION` | A store of this incarnation reads the log and may have no backup yet |
 //! | `state/write-check` | Tests conditional writes |
 //!
-//! A *position* is the number of a record, and the *head* is the position after the last one. A *trim* first raises
-//! the *floor*, and only then deletes the objects below it. A *marker* is an object without records, which a writer
-//! creates at the head before it appends. A store's *incarnation* rises with each restore.
+//! A *position* is the number of a record, and the *head* is the position after the last one. A *trim* first raises the
+//! *floor*, and only then deletes the objects below it. A *marker* is an object without records, which a writer creates
+//! at the head before it appends. The *incarnation* of a node's data directory rises with each restore.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -236,7 +236,8 @@ impl Prefix {
         Ok(self.numbers("floor-")?.pop().unwrap_or(0))
     }
 
-    /// For each floor, the lowest possible name of an object with records from that floor on. Sorted.
+    /// For each floor file, returns the lowest position at which an object with records from that floor on can begin.
+    /// That is the floor itself if the file is `ALIGNED`, and otherwise a full object earlier. The result is sorted.
     fn first_names(&self) -> Result<Vec<u64>, AskError> {
         let first_name = |(name, size): (String, u64)| {
             let floor = number(name.strip_prefix("floor-")?)?;
@@ -255,9 +256,9 @@ impl Prefix {
         Ok(self.first_names()?.pop().unwrap_or(0))
     }
 
-    /// Lists the objects that a trim must consider. That includes those which an interrupted trim has left, because
-    /// the oldest floor stays until they are deleted. Only with `is_full` does it also find a late write below that
-    /// floor.
+    /// Lists the objects that a trim must consider. The listing begins at the oldest floor file. That file is removed
+    /// only after a trim has completed, so the listing includes the objects that an interrupted trim has left. With
+    /// `is_full`, it begins at position 0, and also finds objects that a slow writer has created below that floor.
     fn list_for_trim(&self, is_full: bool) -> Result<Vec<(u64, u64)>, AskError> {
         // A listing from the start can time out if the bucket once had versioning. Fall back to the oldest floor
         // then.
@@ -310,7 +311,8 @@ impl Prefix {
                 + match count {
                     Ok(count) => count,
                     Err(Invalid::Missing) => 0,
-                    // No position of a damaged object may be used again.
+                    // The number of records in a damaged object is unknown. Assume the maximum, so that none of its
+                    // positions is used again.
                     Err(_) => RECORDS_MAX as u64,
                 };
         }
@@ -324,8 +326,9 @@ impl Prefix {
 
     /// Raises the floor to the start of the object that has `floor`, and then deletes the objects below it.
     ///
-    /// IMPORTANT: markers stay. A writer that has missed its successor must collide with that one's
-    /// marker, or it would confirm hooks under a deleted name, which nobody reads.
+    /// IMPORTANT: markers are never deleted. An old writer may not have noticed that another process has taken over the
+    /// log, and its next write must then fail on that process's marker. If the name were free again, it would
+    /// acknowledge hooks below the floor, where nobody reads them.
     pub fn trim(&self, floor: u64, pass: Pass) -> Result<(), AskError> {
         let is_full = !self.objects().is_bucket() || (pass == Pass::Full && !self.keeps_versions());
         let listed = self.list_for_trim(is_full)?;
@@ -360,7 +363,7 @@ impl Prefix {
         });
         let mut paths = Vec::from_iter(old.map(|((position, _), _)| path(*position)));
         if !self.objects().is_bucket() {
-            // The temporary files of a killed writer.
+            // Also delete the temporary files that a killed writer has left below the floor.
             let is_old = |name: &str| {
                 name.strip_prefix('.')
                     .and_then(|name| number(name.get(..20)?))

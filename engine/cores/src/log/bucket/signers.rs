@@ -67,7 +67,8 @@ impl Draft {
         self.staged = prefix.objects().stage(&path(position), self.body.object());
     }
 
-    /// Creates the object durably. Returns false if the name is taken. No two calls write the same bytes.
+    /// Creates the object durably. Returns false if the name is taken. Each call writes different random bytes, so an
+    /// object from an earlier call is never mistaken for the result of this one.
     pub(super) fn create(&mut self, prefix: &Prefix, position: u64) -> Result<bool, AskError> {
         if self.signed_for.take() != Some(position) {
             self.discard_file(prefix);

@@ -135,7 +135,8 @@ impl BucketLog {
             });
             let count = fitting.count();
             let is_full = count < state.queue.len();
-            // Without a known position, the log is failing or starting, and nothing can be signed.
+            // Prepare a further batch early only if it is full and its position is known. The position is unknown while
+            // the log is starting or failing, and a signature needs it.
             let is_due = ahead.is_empty() || (is_full && state.next.is_some());
             if count == 0 || !is_due {
                 return;

@@ -8,9 +8,9 @@
 //! Two rules keep that fast and free of deadlocks:
 //!
 //! - A batch claims each key once. A later element with that key is compared with the first, and waits for nothing.
-//! - A batch waits for a key only while all its other claims belong to queued hooks, which need no further claim. It
-//!   therefore first asks without waiting. If a key is *busy*, because another request is committing it, the batch
-//!   frees the keys after it, queues the elements before it, and only then waits.
+//! - A batch never waits for a key while it holds the claim of an element that is not queued yet, or two batches could
+//!   wait for each other. It therefore first asks without waiting. If a key is *busy*, because another request is
+//!   committing it, the batch frees the keys after it, queues the elements before it, and only then waits.
 //!
 //! Runs on the core that received the request.
 
@@ -113,9 +113,11 @@ impl Entry<'_> {
 /// What is to be done with a candidate.
 enum Fate<'a> {
     Store(Option<FreeOnDrop<'a>>),
+    /// The candidate is a mismatch, and must now claim a key of its own.
     ClaimAgain(Mismatch),
     /// The candidate is a mismatch for which the node has no room. That does not stop the later elements.
     NoRoom(NotStored),
+    /// The candidate is not stored, and this is its result.
     Answer(NotStored),
 }
 
@@ -184,8 +186,8 @@ impl<D: Disk> Ingest<D> {
         window
     }
 
-    /// If the request has a query that needs it, claims each element's *bare key*, the key that it would have
-    /// without the query. Waits only for the first.
+    /// If the request has a query that needs it, claims each element's *bare key*, the key that it would have without
+    /// the query. It waits for a busy key only for the first element. A later element with a busy key is refused.
     async fn claim_bare_keys(&self, entries: &mut [Entry<'_>], holders: &Holders) {
         let mut asked = HashSet::<KeyHash, RandomState>::default();
         let mut wanted = Vec::from_iter(entries.iter_mut().filter(|entry| {
@@ -351,7 +353,8 @@ impl<D: Disk> Ingest<D> {
                 (holders.0).insert(dedupe.hash, Ok(Holder { id, fingerprint }));
                 return Fate::Store(Some(claim));
             }
-            // Later elements with this key are mismatches too.
+            // Record the holder by its *alias*, a marked form of its ID which means that the event came with another
+            // query. That makes this element, and the later ones with the same key, mismatches.
             State::OtherQuery(id) => Ok(Holder {
                 id: ankusa_runtime::element_id::alias(id),
                 fingerprint: None,

@@ -97,8 +97,9 @@ impl Tally {
         self.failure.is_none() && self.duplicates == 0
     }
 
-    /// Records the failure of an element. The first failure decides the response. But `Kept` would report that
-    /// `on_intake_down: keep` has stored the whole batch, so any other failure replaces it.
+    /// Records the failure of an element. The first failure decides the response. The exception is `Kept`, which tells
+    /// the sender that `on_intake_down: keep` has stored the whole batch. That is untrue if another element has failed
+    /// differently, so any other failure replaces it.
     fn fail(&mut self, failure: NotStored) {
         if !matches!(failure, NotStored::Kept(_)) {
             self.failure

@@ -2,9 +2,10 @@
 //! each of which becomes a hook. Requests, releases from quarantine and resends all pass through here.
 //!
 //! A batch stays whole if the node could never store one of its elements, or all of them together. A *large batch* has
-//! more than 10,000 elements, or expands to more than 100 times its size. Its elements take seconds and much room, so it
-//! also stays whole if the memory, the store or the tenant's quota is short at this moment. For a request the time
-//! counts too, because a sender whose batch is refused halfway would only send it again.
+//! more than 10,000 elements, or expands to more than 100 times its size. Its elements take seconds and much room, so
+//! it also stays whole if the memory, the store or the tenant's quota is short at this moment. A large batch that
+//! arrives in a request also stays whole if splitting it might miss the request's deadline, because the sender would
+//! then only send it again.
 //!
 //! A node splits one large batch at a time, and that batch has the *turn*. Two batches therefore cannot count on the
 //! same free room, and the other cores keep serving. A large batch takes no part of `BatchMemory`, the core's budget
@@ -180,7 +181,8 @@ impl<D: Disk> Ingest<D> {
         let shared = &room.shared;
         let mut _body = Lease::new(Arc::clone(&shared.bodies));
         let size = Amount::new(1, whole.body.len() as u64);
-        // Only the body of a request counts against the HTTP server's limit.
+        // A waiting request keeps its body in the HTTP server's limited memory, so the total size of such bodies is
+        // limited. Batches of other origins do not use that memory.
         if matches!(whole.origin, Origin::Request { .. })
             && !(fits(&shared.bodies, size) && _body.take(size))
         {
@@ -210,7 +212,8 @@ impl<D: Disk> Ingest<D> {
     ) -> Result<(), Shortage> {
         let size = divided.size;
         if matches!(divided.hold, Hold::Ordinary { .. }) {
-            // While the store or the quota is full, such a batch is refused like any hook, and comes again.
+            // An ordinary batch stays whole only if even an empty store could not hold its elements. If the store or
+            // the quota is merely full now, the batch is refused later like any hook, and its sender retries.
             return room
                 .can_ever_hold(size)
                 .then_some(())

@@ -1,8 +1,8 @@
 //! Applies `split` and `group_by` to a verified request.
 //!
 //! A *batch* is a request that `split` divides into *elements*. Each element is an ordinary hook, and the response is
-//! 2xx only if all of them are committed or duplicates. The limits [admit](super::admission) a batch whole, but a fault
-//! can leave a part of it stored.
+//! 2xx only if all of them are committed or duplicates. The limits in `admission` accept or refuse all elements
+//! together, but a fault can still leave only some of them stored.
 //!
 //! [`divide`] decides whether a batch is split, [`claim`] claims the keys of its elements, and [`commit`] waits for them.
 //!
@@ -85,7 +85,8 @@ impl<D: Disk> Ingest<D> {
             Ok(divided) => divided,
             Err(NotDivided::Answered(not_stored)) => return self.answer(hook, not_stored),
             Err(NotDivided::Whole(error)) => {
-                // A batch that is stored whole claims this dedupe key in `accept`, so free it first.
+                // `whole_key` reserves the dedupe key that the batch has as a single hook. `accept` is about to claim
+                // the same key, so free it first.
                 drop(whole_key);
                 // Restart the deadline. The wait behind other large batches must not use up the time of the commit.
                 hook.started_us = self.host.mono_us();
@@ -194,9 +195,9 @@ impl<D: Disk> Ingest<D> {
                 hook.id = tags.group.mark(hook.id);
             }
         }
-        // Save what was found in the body under the hook's ID, so that the archive need not parse it again. A hook from
-        // quarantine keeps its ID although a new `split` can give it another body, so its entry could describe other
-        // bytes.
+        // Save where the fields are in the body, under the hook's ID, so that the archive need not parse the body
+        // again. Skip a hook from quarantine. If `split` changes between two attempts to release it, the same ID can
+        // get another body, and the saved positions would be wrong.
         if let Some((scans, found)) = self.services.body_scans.as_ref().zip(route.found)
             && hook.source.archive
             && !hook.is_from_quarantine

@@ -21,7 +21,8 @@ const BYTES_PER_US: u64 = 50;
 /// How long a batch that overran its time raises the estimate. With the higher estimate, the node may store every large
 /// batch whole. It would then never measure another one, so the higher estimate must expire.
 const LATE_BATCH_US: u64 = 600_000_000;
-/// The longest schedule of a batch. Log shippers commonly time out after five seconds, and then repeat the batch.
+/// A batch aims to finish within this time, even if its request has more left. Log shippers commonly time out after
+/// five seconds, and then repeat the batch.
 const SCHEDULE_US_MAX: u64 = 2_500_000;
 /// The size of the first window, unless one element is larger.
 const FIRST_WINDOW_BYTES: u64 = 256 << 10;
@@ -107,8 +108,8 @@ impl Pace {
         let schedule_us = (end - start).min(SCHEDULE_US_MAX);
         let due_us = start + schedule_us * submitted as u64 / self.elements;
         let took_us = now_us - std::mem::replace(&mut self.window_began_us, now_us);
-        // Two windows are in flight, so `took_us` is the time of the previous one. On a slow link, the time grows with
-        // the size.
+        // Two windows are in flight, so `took_us` is the time that the previous window took. Scale it to the size of
+        // the current window, because on a slow link the time grows with the size.
         let expected_us = took_us * self.window / self.previous_window;
         self.previous_window = self.window;
         if submitted > 0 && now_us > due_us && expected_us <= self.window_us_max {

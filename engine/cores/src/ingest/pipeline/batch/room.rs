@@ -1,9 +1,9 @@
 //! Tells whether a node with a WAL has room for all elements of a large batch.
 //!
-//! A *batch* is a request that `split` divides into *elements*, each of which becomes a hook. The caller stores a
-//! large batch whole, as one hook, if its elements would use up the disk space, the memory or the limit on *live*
-//! hooks, those that the store still holds. The checks reserve nothing. They stay valid because only the one batch
-//! that has the *turn* may count on the free room.
+//! A *batch* is a request that `split` divides into *elements*, each of which becomes a hook. The caller stores a large
+//! batch whole, as one hook, if its elements would use up the disk space, the memory or the limit on *live* hooks,
+//! those that the store still holds. The checks reserve nothing. That is safe because the node splits only one large
+//! batch at a time. That batch is said to have the *turn*.
 //!
 //! All cores share one [`Shared`], and each has its own [`Room`].
 

@@ -11,11 +11,13 @@
 //! The node therefore *claims*, or reserves, the whole key while it splits a large batch. When every element is
 //! committed, it *promotes* the claim, so that later copies are duplicates. It frees the key instead in two cases:
 //!
-//! - An element was a duplicate. A wrong `dedupe` setting may have discarded it, and the same request must deliver it
-//!   after the setting is corrected.
-//! - The source has `retry.on_duplicate`, which must find the hook of each element.
+//! - An element was a duplicate. A wrong `dedupe` setting may have discarded it. If the operator corrects the setting
+//!   and the request is sent again, it must not count as a duplicate.
+//! - The source has `retry.on_duplicate`, so a repeated request must be split again to retry the dead letters of its
+//!   elements.
 //!
-//! No hook stores the whole key, so only fleet dedupe remembers it after a restart. That can only cause duplicates.
+//! The whole key of a split batch is not written to the WAL, so a restart forgets it unless it is in Redis. At worst,
+//! events are then delivered twice.
 //!
 //! Runs on the core of the request.
 

@@ -45,15 +45,15 @@ pub(super) enum Kind {
     Closed,
     /// Nodes have delivered this event too often, as its header `x-ankusa-hops` shows.
     DeliveryLoop,
-    /// The commit, the quarantine or a tenant's limit has refused it.
+    /// The commit, the quarantine or a tenant's limit has refused the request.
     NotStored {
         outcome: Outcome,
         response: Box<Response>,
         /// `on_intake_down: keep` has stored its hooks nevertheless.
         was_kept: bool,
     },
-    /// The HTTP server cannot read it. This only records the refusal for the source. If the server sends a response, it
-    /// gets that from a separate [`Unrouted`] refusal.
+    /// The HTTP server cannot read the request. This variant only records the refusal for the source, and its response
+    /// is not sent. If the server responds, it asks for the response separately, as an `Unrouted` refusal.
     Unreadable(HttpError),
 }
 
@@ -160,9 +160,9 @@ impl<'a> Refusal<'a> {
         Labels { reason, metric, counted_as, gap }
     }
 
-    /// Classifies the sender for `ankusa report`. The result of `report --check` without `--strict` depends on this
-    /// class, so the class considers only signatures. Unlike `origin`, it ignores whether the request has a dedupe key
-    /// or an event type.
+    /// Classifies the sender for `ankusa report`. The class considers only signatures. Unlike `origin`, it ignores
+    /// whether the request has a dedupe key or an event type. Changing that would change the result of `report --check`
+    /// without `--strict`.
     fn sender(&self) -> Sender {
         let lacks_signature = self.head.is_some_and(|head| !is_signed(&head));
         // A client is trusted if the source has no verification and allows its address.

@@ -117,8 +117,9 @@ impl<D: Disk> Ingest<D> {
         self.refuse_unrouted(refusal)
     }
 
-    /// Counts a request that only the source's `methods` or `sub_paths` have refused, if the source does not verify
-    /// this client. Other sources need no such count, because the credential shows which requests are the provider's.
+    /// Counts a *near miss*: a request that would have been accepted but for the source's `methods` or `sub_paths`. It
+    /// is counted only if the source has no verification. With verification, the signature or credential already shows
+    /// whether a refused request is the provider's.
     fn note_near_miss(&self, source: &Source, head: &Head<'_>, cause: NearMiss) {
         if !is_probe(head) && source.trusts(head.peer().ip()) {
             source.counts.near_misses.note(self.host.wall_ms(), cause);
@@ -222,8 +223,8 @@ impl<D: Disk> Ingest<D> {
         let names = SourceId::lossy(&source.tenant, &source.name);
         let mut gap = Gap::of_request(cause, self.host.wall_ms());
         if cause == Cause::InvalidRequest {
-            // A connection that breaks right after an accepted hook is an *isolated* failure. Its gap does not count as
-            // a part of an outage.
+            // `is_new` is true if the source has accepted a hook since its last invalid request. A broken connection is
+            // then an *isolated* failure, and its gap does not count as a part of an outage.
             let is_new = self.services.gaps.node.invalid().add(&names, gap.from_ms);
             let is_broken = matches!(
                 refusal.kind,

@@ -210,10 +210,12 @@ impl<D: Disk> Ingest<D> {
             }
         };
         let Some(source) = self.find_source(names) else {
-            // A serving node gives a signed request for this path the same gap.
+            // No such source exists. Record the gap that a serving node records for a signed request to an unknown
+            // source.
             return add_gap(counts.marked, Cause::UnknownSource);
         };
-        // The heads are gone, so a request without a signature may have had another mark of this source.
+        // Only signatures were checked when these requests arrived, and their headers were not kept. Unless the
+        // provider always signs, an unsigned request may have had another mark, so count it as marked.
         if let Some(unsigned) = counts.unmarked.take_if(|_| !source.signs_in_headers()) {
             counts.add(unsigned, true);
         }

@@ -35,8 +35,8 @@ use super::worker::{Parts, RunError};
 /// How long a shard may take for its checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The largest copy of a shard that runs beside others. A larger one runs alone, because its files can take all the
-/// memory for transfers.
+/// Shards with at most this many bytes to copy are copied in parallel. A larger copy runs alone, because its files can
+/// take all the memory for transfers.
 const PARALLEL_BYTES_MAX: u64 = 4 << 20;
 /// Up to this size, the files of a shard are sent one after another.
 const SERIAL_BYTES_MAX: Size<u64> = Size {
@@ -62,6 +62,7 @@ pub(super) struct ShardEnd {
 /// The result of the thread that copies a shard.
 struct Outcome {
     copied: Result<CopiedShard, SendError>,
+    /// Whether the copy has exceeded the time for which it may hold its pin.
     is_overdue: bool,
 }
 
@@ -110,9 +111,9 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         self.finish(started)
     }
 
-    /// Takes the checkpoints of all shards while `pause` stops the ordered groups. If one checkpoint shows a hook as
-    /// finished, the others then show the earlier hooks of its group as finished too. A restore therefore repeats no
-    /// hook without those that followed it.
+    /// Takes the checkpoints of all shards while `pause` stops the deliveries to ordered sinks. Such a sink gets the
+    /// hooks of one *group* in order, and they can be in different shards. Because of the pause, a hook is finished in
+    /// the backup only if the earlier hooks of its group are too, so a restore repeats deliveries in the right order.
     fn start_together(
         &mut self,
         ends: &mut [Option<ShardEnd>],
@@ -237,7 +238,8 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         let dir = ShardDir::new(&shard_dir(&config.node.data_dir, id));
         let objects = Arc::clone(&store.objects);
         let prefix = config.store_prefix();
-        // A log in the bucket has one connection, which must keep its share of the link.
+        // If the intake log is in the bucket too, files are sent one at a time. The log uses a single connection, and
+        // parallel uploads would take bandwidth from it and delay acknowledgements.
         let is_parallel = objects.folder(&prefix).as_bucket().is_some()
             && !config.has_bucket_log()
             && copy.expected_bytes(&source) > system.size(SERIAL_BYTES_MAX);

@@ -52,7 +52,8 @@ impl EarlyBackups {
         self.due.iter().flatten().min().copied()
     }
 
-    /// Records that a backup begins. It covers every request, and costs a token for those that are due.
+    /// Records that a backup begins. It covers every request, but counts against the rate limit only of the triggers
+    /// whose backup was already due.
     pub(super) fn begin(&mut self, now: Instant) {
         for trigger in Trigger::ALL {
             let due = self.due[trigger as usize].take();

@@ -48,9 +48,9 @@ pub struct LastRun {
 /// What a failed run has found in the node's prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
-    /// A backup that is ahead of this store, or of another store.
+    /// The prefix has a backup that is newer than this data directory, or that belongs to another one.
     OtherHooks,
-    /// Another copy of this store writes there.
+    /// A process with another copy of this data directory writes to the prefix.
     Shared,
 }
 
@@ -136,7 +136,7 @@ pub struct Shared {
     pub copied_bytes: AtomicU64,
     /// `backup.bytes_per_s`.
     pub bytes_per_s: AtomicU64,
-    /// The most files that a shard has been allowed to copy at once.
+    /// The highest number of files that one shard has so far been allowed to copy at once.
     pub most_files: AtomicUsize,
     /// The time and the byte counter at the start of the running backup, if there is one.
     pub running: Mutex<Option<CopyMark>>,
@@ -161,7 +161,8 @@ pub struct Shared {
     pub requested: [AtomicBool; Trigger::ALL.len()],
     /// What the newest backup includes, by shard.
     pub coverage: Mutex<Vec<Coverage>>,
-    /// The quarantined hooks that a backup includes, as last counted. Used only in the primary.
+    /// For each shard, the number of quarantined hooks that a backup includes, as last counted. Used only in the
+    /// primary.
     pub quarantined_in_backup: Mutex<BTreeMap<ShardId, u64>>,
     /// A reloaded configuration that the worker has not applied yet.
     pub reloaded: Mutex<Option<Arc<Config>>>,
@@ -285,7 +286,7 @@ impl Backups {
         }
     }
 
-    /// The number of backups that each store has begun, for [`Backups::outcome_since`].
+    /// The number of runs that have begun in each store, for [`Backups::outcome_since`].
     pub fn begun(&self) -> Vec<u64> {
         self.stores().map(|store| store.runs().0).collect()
     }

@@ -69,7 +69,8 @@ pub(super) fn leave_dual(folder: &dyn Folder, store: &StoreFacts) -> io::Result<
     Ok(())
 }
 
-/// Whether the node ran in `dual` mode. A store keeps its node ID when it returns to `disk` mode.
+/// Whether the node ran in `dual` mode when it took the backup of `manifest`. The node ID in the manifest is used only
+/// if `run` is missing, because a data directory keeps that ID when it returns to `disk` mode.
 pub fn was_dual(run: Option<&RunInfo>, manifest: &Manifest) -> bool {
     let has_id = manifest.store.intake_node.as_ref() == Some(&manifest.node);
     run.map_or(has_id, |run| run.topic.is_some())

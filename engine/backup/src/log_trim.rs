@@ -4,8 +4,8 @@
 //! therefore the lowest that any backup in either store needs.
 //!
 //! A replacement of this node reads the log before it has a backup of its own. It announces that with a *pin*, a file
-//! named after its *incarnation*, the number that each restore raises. Nothing is trimmed while a pin is newer than
-//! every backup, for at most twice `backup.max_age_ms`.
+//! named after its *incarnation*, the number that each restore raises. Nothing is trimmed while a pin has a higher
+//! incarnation than every backup. That wait lasts at most twice `backup.max_age_ms`.
 //!
 //! Blocking; runs on its own thread.
 
@@ -46,7 +46,9 @@ struct SeenPin {
     first_seen: Instant,
 }
 
-/// The first position of the log `identity` that a restore of this backup reads.
+/// The first position that a restore of this backup reads from the log with the given `identity`. That is the position
+/// after the backup's own, or a shard's `hold` if that is lower. A `hold` is the position of a record that only a newer
+/// release can read, and that the shard has therefore not applied.
 pub fn first_needed(manifest: &Manifest, identity: &str) -> u64 {
     let is_same = manifest.store.intake_log.as_deref() == Some(identity);
     let next = manifest
@@ -141,9 +143,9 @@ impl Trimmer {
         if floor == 0 || self.done == target {
             return Ok(());
         }
-        // IMPORTANT: list the pins after the backups. A replacement whose pin comes later replays at least to
-        // `floor`, or refuses to start. A replacement may never take a backup, so the wait for it ends after twice
-        // `backup.max_age_ms`, which is also the retention that a topic must have.
+        // IMPORTANT: list the pins after the backups. A replacement that writes its pin after this listing either
+        // replays the log at least as far as `floor` or refuses to start, so the trim cannot make it miss hooks
+        // silently. A replacement may never take a backup, so the wait for it ends after twice `backup.max_age_ms`.
         let timeout = Duration::from_millis(config.backup.max_age_ms.unwrap_or_default()) * 2;
         for pin in prefix.pins()?.into_iter().rev() {
             if pin > incarnation && !planted!(BucketTrimIgnoresPin) {

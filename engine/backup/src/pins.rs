@@ -52,8 +52,8 @@ pub(crate) fn ask(
             before(Rc::clone(&core), Rc::clone(&shard)).await;
         }
         let store = &shard.store;
-        // An idle shard needs no new copy. A stopping core always gets one, because its last checkpoint has counts
-        // that no record has.
+        // An idle shard needs no new copy. The shard of a stopping core is always copied, because its last checkpoint
+        // contains counters that are in no WAL record.
         let is_same = !core.is_stopping()
             && last >= Some(store.last_record_lsn())
             && store.applied_lsn() == store.durable_lsn()
@@ -63,8 +63,9 @@ pub(crate) fn ask(
         } else {
             match store.backup_source().await {
                 Ok((mut source, pin)) => {
-                    // The copy includes the hooks that became durable during the checkpoint. If the
-                    // shard then stays idle, later backups reuse this entry.
+                    // The copy also includes the hooks that became durable during the checkpoint, so count them in
+                    // `next_seq`. If the shard then stays idle, later backups reuse this value, and would never report
+                    // those hooks as included.
                     if store.applied_lsn() == source.durable_lsn {
                         source.marks.next_seq = store.state().next_seq();
                     }

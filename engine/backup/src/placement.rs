@@ -1,6 +1,6 @@
-//! Finds out whether the data directory is durable, and whether the archive and the backups would
-//! survive its disk. A directory on another file system is assumed to, unless that is the root disk, an
-//! overlay or memory.
+//! Finds out whether the data directory is durable, and whether the archive and the backups would survive its disk. A
+//! directory is assumed to survive if it is on another file system than the data directory, unless that file system is
+//! the root disk, a container's overlay or memory.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

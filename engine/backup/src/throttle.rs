@@ -18,12 +18,13 @@ use crate::Shared;
 /// do not count. The next run reuses the objects that were completed.
 pub(super) const PIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// How far a copy may run ahead of its rate. Commits wait behind the reads of a burst.
+/// How far a copy may run ahead of its rate. This is short, because commits to the WAL wait for the disk while a burst
+/// is being read.
 const BURST_US: u64 = 2_000;
 
-/// A shard may copy one file at a time for each multiple of this in the rate limit. It equals the default limit. At
-/// that rate, more files would only take the link from other connections, and send their parts in bursts that delay
-/// commits.
+/// The rate limit divided by this value, rounded up, is the number of files that a shard may copy at once. The value
+/// equals the default limit. At that rate, a second file would only take bandwidth from other connections, and cause
+/// bursts that delay commits.
 const FILE_BYTES_PER_S: u64 = 64 << 20;
 
 /// Limits the copy rate until the node shuts down, and enforces [`PIN_TIMEOUT`]. Clones share both.

@@ -6,7 +6,8 @@
 //!
 //! A backup with rewound offsets cannot be restored if the log has been trimmed past them. Two rules prevent that:
 //!
-//! 1. After a rewind, no trim passes its position until a backup that began later has been taken into account.
+//! 1. After a rewind, no trim passes its position until a backup that began after the rewind is among those from which
+//!    the floor is computed.
 //! 2. A rewind during a trim stops at the floor of that trim.
 //!
 //! Pure. The trimming thread and core 0 share one value under a lock.
@@ -15,6 +16,7 @@
 pub struct TrimLimit {
     /// The floor of the running trim, or 0.
     trimming: u64,
+    /// The number of rewinds that have begun and not ended.
     rewinds: usize,
     /// The lowest position of the rewinds that no backup is known to include yet. No trim may pass it.
     held: Option<u64>,
@@ -23,7 +25,8 @@ pub struct TrimLimit {
 }
 
 impl TrimLimit {
-    /// Begins a rewind, and returns its position. That is higher than `position` if a running trim deletes it.
+    /// Begins a rewind, and returns its position. The result is `position`, or the floor of the running trim if that is
+    /// higher.
     pub fn begin_rewind(&mut self, position: u64) -> u64 {
         let position = position.max(self.trimming);
         self.rewinds += 1;

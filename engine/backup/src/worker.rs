@@ -156,6 +156,7 @@ struct Worker {
     early: EarlyBackups,
     /// The next backup is the final one of a clean stop.
     is_final: bool,
+    /// Whether the last attempt of this process to write `last-run.json` has succeeded.
     is_run_recorded: bool,
 }
 
@@ -262,6 +263,7 @@ impl Worker {
         shared.newest_ms.store(began_at_ms.max(1), Ordering::SeqCst);
     }
 
+    /// Adds a successful run to `kept_runs`. Advances `Shared::oldest_run` once the older backups have been deleted.
     fn record_kept(&mut self, run: u64) {
         self.kept_runs.push_back(run);
         if self.kept_runs.len() as u64 >= self.parts.config.backup.keep
@@ -283,7 +285,7 @@ impl Worker {
 
     /// Writes [`RunInfo`] after the first backup of this process and after its final one.
     fn record_run(&mut self, number: u64) {
-        // Backup 1 always writes the file, because the prefix may have been emptied or set aside.
+        // The file is always written after backup number 1, because the prefix may have been emptied or set aside.
         if self.is_run_recorded && !self.is_final && number > 1 {
             return;
         }
@@ -421,7 +423,8 @@ impl Worker {
         {
             tracing::warn!(%error, "cannot record the return to disk mode in the backup store");
         }
-        // `last_ends` is empty before the first backup and after a failed one.
+        // Look for a newer backup in the node's other prefix only before the first backup and after a failed one.
+        // `last_ends` is empty in exactly those cases.
         let newer = last_ends.is_empty().then(|| newer_backup(parts));
         prefix.set_newer_backup(newer.flatten());
         last_ends.resize(usize::from(facts.shards), None);
@@ -435,8 +438,9 @@ impl Worker {
     }
 }
 
-/// Returns the node's newest backup if it is in the prefix of the other mode, `disk` or `dual`. An unreadable
-/// prefix of another node must not prevent backups, so an error is only logged.
+/// A node can have one prefix for `disk` mode and another for `dual` mode. Returns its newest backup if that is in the
+/// prefix that is not in use. An unreadable prefix of another node must not prevent backups, so an error is only
+/// logged.
 fn newer_backup(parts: &Parts) -> Option<Manifest> {
     let found = newest_in_other_prefix(&*parts.store.objects, &parts.key, &names_of(&parts.config));
     found.unwrap_or_else(|error| {

@@ -9,9 +9,10 @@
 //! The *head* is the position after the log's last record. The *breaker* refuses hooks after repeated failures to
 //! publish. A *carried* hook lacks one of its two copies, which the node keeps trying to make.
 //!
-//! A bad topic setting makes the node unready until a later check passes. A check that gets no answer changes
-//! nothing. If the log has another identity, or its head has moved back, it has lost records. The monitor reports
-//! that to [`NodeLog`](ankusa_commit::dual::NodeLog), which begins a new *epoch* and has the shards publish again.
+//! A bad topic setting makes the node unready until a later check passes. A check that gets no answer changes nothing.
+//! If the log has another identity, or its head has moved back, it has lost records. The monitor reports that to
+//! [`NodeLog`](ankusa_commit::dual::NodeLog), which begins a new *epoch* and has the shards publish their hooks again.
+//! A log position, such as the *offset* up to which a shard has the log's records, is valid only within its epoch.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -70,9 +71,10 @@ pub fn keep(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
 
 /// Publishes a probe record when no hook can show that the log works again. There are two cases:
 ///
-/// - The breaker is half open and no hook is carried. A load balancer sends no hooks to an unready
-///   node, so the breaker would never close.
-/// - One carried hook fails repeatedly. It would keep the breaker open, or the startup waiting.
+/// - The breaker is half open, which means that it waits for a successful publish, and no hook is carried. A load
+///   balancer sends no hooks to an unready node, so the breaker would never close.
+/// - One carried hook fails repeatedly. Without a probe, its failures would keep the breaker open, or keep the startup
+///   waiting, although the log may accept other records.
 async fn probe(intake: &Intake, host: &dyn Host) {
     let log = &intake.log;
     let (mut next_idle_us, mut next_doubt_us) = (0, host.mono_us() + CONFIRM_US);
@@ -116,7 +118,8 @@ async fn poll_status(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
             log.set_config(&core.config());
         }
         let readiness = intake.adapter.log().ready();
-        // Pass on only changes, so that a stale status cannot override a more recent confirmation.
+        // Report the client's status only when it changes. Otherwise an old failure would be reported again after a
+        // publish has shown that the log works.
         if last != Some(readiness) {
             if last.is_some() || readiness != Readiness::Unknown {
                 tracing::info!("intake log status: {}", intake.readiness_text(readiness));
@@ -153,7 +156,8 @@ async fn poll_status(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
         }
         let sums = intake.log.pending();
         let is_ready = intake.state() == LogState::Up && intake.log.is_up();
-        // The bucket is back, so a backup that has failed need not wait for its retry.
+        // If the log is in a bucket, the backups are in the same one. When the log works again, a failed backup can
+        // therefore be repeated at once.
         if is_ready
             && !was_ready
             && intake.adapter.bucket().is_some()
@@ -378,8 +382,8 @@ impl Lag {
     }
 }
 
-/// Reads the head once more, for the offsets written by a clean shutdown. No publish of this node is in
-/// flight by then, so the store has all its records below that head.
+/// Reads the head once more during a clean shutdown, so that the shards can store it as their offset. No publish of
+/// this node is in flight by then, so the shards have all its records below that head.
 pub async fn ask_head(intake: &Arc<Intake>, host: &dyn Host) {
     let Some(partition) = intake.status.partition() else {
         return;
@@ -400,8 +404,8 @@ fn is_refusing(readiness: Readiness) -> bool {
     matches!(readiness, Readiness::Denied | Readiness::NotFound)
 }
 
-/// Applies a check of the topic settings. Any finding makes the node unready; an unsafe one also
-/// stops acknowledgements.
+/// Applies the result of a check of the topic settings. Any wrong setting makes the node unready. If the setting is
+/// unsafe, the node also stops acknowledging hooks. `epoch` is the log's epoch from before the check.
 fn apply_topic_check(
     core: &Rc<Core>,
     intake: &Arc<Intake>,
@@ -460,7 +464,7 @@ fn handle_recreated_topic(core: &Rc<Core>, intake: &Arc<Intake>, identity: &str,
     let current = intake.log.identity().unwrap_or(known);
     let mut known = String::from_utf8_lossy(&current.log).into_owned();
     if !is_known_identity(&known) {
-        // An id adopted while serving reaches the shards only at the next boot.
+        // `adopt_identity` writes the ID only to the node's metadata. The shards get it at the next start.
         known = core.store().facts().intake_log.clone().unwrap_or_default();
     }
     if !is_other_log(&known, identity) {

@@ -1,10 +1,10 @@
 //! Records in the data directory when hooks may have been lost, for `status` and fleet dedupe.
 //!
-//! Restores, recoveries and repairs run while the node is stopped and Redis may be down, so they
-//! write `lost-periods.json` before they accept a loss. The node publishes the file's periods for
-//! as long as it runs. A period stays open until the node starts, because the previous host may
-//! acknowledge hooks until then. Blocking; runs offline, before the cores start, or on the Redis
-//! thread.
+//! *Fleet dedupe* keeps the dedupe keys of all nodes in Redis. It must know the lost periods, or it would drop a resent
+//! event as a duplicate of the hook that was lost. Restores, recoveries and repairs run while the node is stopped and
+//! Redis may be down, so they write `lost-periods.json` before they accept a loss. The running node publishes the
+//! file's periods to Redis. A period stays *open* until the node starts, because the previous host may acknowledge
+//! hooks until then. Blocking; runs offline, before the cores start, or on the Redis thread.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -76,7 +76,9 @@ pub struct LostPeriods {
     open: Option<OpenPeriod>,
     /// The latest loss that a running node has reported. It is the source of the warning in `status`.
     warning: Option<Warning>,
-    /// The UUID of the store, once it has been compared with the one that Redis has for the node.
+    /// The UUID of this data directory, once it has been compared with the one that Redis has for the node. A
+    /// difference means that the node has lost an earlier directory, and this field keeps that loss from being recorded
+    /// at every start.
     compared_store: Option<String>,
     /// Set if the store was restored from a backup whose release did not write quarantined hooks to the intake log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -84,13 +86,14 @@ pub struct LostPeriods {
     /// The number of the backup from which the store was restored, and when that backup began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<(u64, u64)>,
-    /// The choice that the operator has made for that restore; see [`Request::repeats_deliveries`]. It applies until
-    /// the store has recovered.
+    /// Whether the operator has chosen to repeat the deliveries that were made since that backup; see
+    /// [`Request::repeats_deliveries`]. It applies until the store has recovered.
     ///
     /// [`Request::repeats_deliveries`]: crate::restore::Request::repeats_deliveries
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeats_deliveries: bool,
-    /// What a planned replacement has lost if the node ran again after its clean stop.
+    /// Set if the store was restored from the final backup of a clean stop. The hooks that it describes are lost only
+    /// if the node ran again after that stop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planned: Option<RecentLoss>,
     /// The IDs of the node's leases in Redis at its last stop. Fleet dedupe writes each key under a lease, and all
@@ -135,7 +138,8 @@ impl LostPeriods {
         LostPeriods::read(dir).with(loss, wall_ms()).write(dir)
     }
 
-    /// Adds the loss of the host of `node`, which may still be running.
+    /// Adds the hooks that were lost with the host of `node`. That host may still be running. `successor` tells whether
+    /// its hooks were taken over by a restore or copied by another node.
     pub(super) fn with_host(
         mut self,
         node: &str,
@@ -320,8 +324,8 @@ impl OpenPeriod {
     }
 }
 
-/// Stops fleet dedupe, and records its leases. They show the next process that the directory was not
-/// rolled back, however late it starts.
+/// Stops fleet dedupe, and records the IDs of its leases. When the next process finds them in the file, it knows that
+/// the directory has the hooks of those leases, and was not replaced by an older copy.
 pub fn stop_dedupe(fleet: Fleet, dir: &Path) {
     let stopped_leases = fleet.stop();
     if stopped_leases.is_empty() {
@@ -336,8 +340,8 @@ pub fn stop_dedupe(fleet: Fleet, dir: &Path) {
     }
 }
 
-/// Records a loss if the operator has marked a shard without WAL files with `start-anew`. Opening
-/// the data directory removes the mark.
+/// Records a loss if a shard has no WAL files and the operator has created the file `start-anew` in it, to give up its
+/// hooks. Call this before the data directory is opened, because opening removes that file.
 pub fn record_abandoned_shards(dir: &Path) -> Result<(), WriteError> {
     let shards = Home::peek(dir).map_or(0, |facts| facts.shards);
     let has_slot = |shard: &Path| {

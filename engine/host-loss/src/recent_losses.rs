@@ -4,8 +4,8 @@
 //! quarantined ones. Its times are milliseconds since 1970. A *planned replacement* restores the final backup of a
 //! clean stop, so it loses hooks only if the node has run again after that stop.
 //!
-//! `lost-periods.json` is in no backup, so the losses are also a row of shard 0 and a part of the heartbeat. They
-//! then stay visible if the node is lost again, stopped or retired. Runs on core 0.
+//! `lost-periods.json` is in no backup, so the losses are also stored in a row of shard 0, and sent in the heartbeat
+//! that the other nodes read. They then stay visible if the node is lost again, stopped or retired. Runs on core 0.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,8 +24,8 @@ use super::lost_periods::MARGIN_MS;
 
 const KEY: &str = "restores";
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The interval until a planned replacement has ended its first backup, which can show that another host has run
-/// before it.
+/// Used in place of `INTERVAL` until a planned replacement has ended its first backup. That backup can reveal a loss
+/// (see `has_had_twin`), which should be stored without delay.
 const FIRST_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(
@@ -161,7 +161,9 @@ impl Losses {
     }
 }
 
-/// Whether another host has restored the same backup, and has run before this one. Its hooks are in no backup.
+/// Whether another host restored the same backup and ran before this one. The hooks that it accepted are in no backup,
+/// so they are lost even after a clean stop. Each restore raises a number, the *incarnation*, so a directory that was
+/// just restored can find its own number in the backup store only if such a host wrote it.
 fn has_had_twin(losses: &Losses) -> bool {
     losses.was_empty
         && losses

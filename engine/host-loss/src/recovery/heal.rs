@@ -2,11 +2,10 @@
 //!
 //! There are two cases:
 //!
-//! - The shard does not open. It discards what cannot be read, as `ankusa wal repair` does: the damage is
-//!   reported and the damaged slots are saved as copies. The replay then rewrites the hooks under their
-//!   original seqs.
-//! - The shard opens, but live hooks below its checkpoint are unreadable. The replay restores their bytes,
-//!   and they keep their delivery state.
+//! - The shard does not open. The repair discards what cannot be read, as `ankusa wal repair` does: the damage is
+//!   reported and the damaged slots are saved as copies. The replay then rewrites the hooks under their original seqs.
+//! - The shard opens, but live hooks below its checkpoint are unreadable. The replay restores their bytes, and they
+//!   keep their delivery state. A hook is *live* while the shard still has to keep it, for example to deliver it.
 //!
 //! Invariant: the discarded ranges are recorded in `store.json` before anything is changed, and stay there
 //! until the log has been replayed for them. After a crash in between, the next run reads the log from the
@@ -71,8 +70,9 @@ pub fn find_damage(
     Ok(healing)
 }
 
-/// Discards the damaged data of the shard in `dir`. `found` is the damage that prevented the open. `note`
-/// persists what is discarded, and is first called before anything is changed.
+/// Discards the damaged data of the shard in `dir`. `found` is the damage that kept the shard from opening. `note` must
+/// store its argument durably. It is called with the discarded ranges before anything is changed, and again afterwards
+/// with the paths of the saved copies.
 ///
 /// # Errors
 /// A message for the operator. It is safe to run the repair again.
@@ -147,7 +147,8 @@ impl Healing {
         found.chain(copies).collect()
     }
 
-    /// Report lines that describe the damage, what was recovered, and what is still missing.
+    /// Report lines that describe the damage, what was recovered, and what is still missing. `back` has the seqs that
+    /// the replay has written, and those that the shard turned out to have already.
     pub fn report(&self, back: &Back) -> Vec<String> {
         let shard = self.shard();
         let mut lines = self.found();

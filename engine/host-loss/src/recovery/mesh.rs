@@ -1,7 +1,7 @@
 //! Startup recovery across the cores of a node. Core 0 drives it, and each shard's work runs on its own core.
 //!
-//! Invariants: the per-shard recovery state exists only during a run. A request to another core goes through
-//! the mesh and always completes, with an error if that core stops. Runs on shard cores.
+//! Invariants: the per-shard recovery state exists only during a run. A request to another core goes through the
+//! *mesh*, the cores' inboxes, and always completes, with an error if that core stops. Runs on shard cores.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -39,9 +39,9 @@ pub type OpenShard =
 /// The state of each shard of a core during the recovery.
 type Recovering = PerCore<RefCell<BTreeMap<ShardId, Rc<ShardRecovery<NodeDisk>>>>>;
 
-/// Runs startup recovery. Call it on core 0, after every core has opened its shards and its log producer. On
-/// `Ok`, the node may start serving.
-/// `history` is what is known about the past of the node id.
+/// Runs startup recovery. Call it on core 0, after every core has opened its shards and its log producer. On `Ok`, the
+/// node may start serving. `history` tells whether the node ID is new, and which log position its newest backup has
+/// reached.
 ///
 /// # Cancel safety
 /// Dropping the future is like a crash: applied records stay, and the next startup continues.
@@ -86,7 +86,8 @@ pub async fn at_boot(
         port.0.count(summary.counts);
         let result = ReplayResult::SkippedUnknown as usize;
         let registry = core.registry();
-        // `count` has already added the unknown records that the shards found (`held`), so add only the others.
+        // Records in an unknown format are skipped either by the reader of the log or by a shard. `count` has already
+        // added those that the shards skipped (`held`), so add only the others.
         let by_headers = summary.skipped_unknown() - summary.counts.held;
         registry.node_add(Metric::IntakeReplay, result, by_headers);
         port.0.log_repairs(&healing).await;
@@ -192,7 +193,8 @@ impl MeshTarget {
         })
     }
 
-    /// Logs the results for damage that `wal repair` or an interrupted `recover` left to this startup.
+    /// Logs which hooks the replay has recovered, and which are lost, in each shard whose damaged data was discarded
+    /// earlier by `wal repair` or by an interrupted `recover`.
     async fn log_repairs(&self, healing: &[Healing]) {
         for healing in healing {
             let back = self.on_shard(healing.shard(), |part| {

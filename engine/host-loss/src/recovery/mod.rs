@@ -61,8 +61,8 @@ pub fn ended_bytes_max(config: &Config) -> usize {
     config.recovery_bytes() / 2
 }
 
-/// The memory limit, in bytes, for the dedupe keys that one of `shards` remembers for the history of its recovered
-/// hooks.
+/// The memory limit, in bytes, for the dedupe keys that each shard keeps during a recovery, so that it can write them
+/// to the event history of the recovered hooks. `shards` is the number of shards.
 pub fn subject_bytes_max(config: &Config, shards: u16) -> usize {
     config.recovery_bytes() / 4 / usize::from(shards.max(1))
 }

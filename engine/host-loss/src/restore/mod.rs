@@ -65,7 +65,8 @@ pub struct Restored {
     pub skipped: Vec<String>,
     /// Whether the backup is from the last clean stop of the node.
     pub(super) is_final: bool,
-    /// Whether the node has run in `dual` mode since the backup.
+    /// Whether the node was in `dual` mode at the time of the backup and stayed in it. Only then does the intake log
+    /// have all later hooks.
     pub(super) was_dual: bool,
 }
 
@@ -255,7 +256,8 @@ struct Job<'a> {
     config: &'a Config,
     stores: &'a Stores,
     request: Request,
-    /// Higher than every incarnation in any store, so that the restored node can take over each.
+    /// The lowest incarnation that the restored node may get. It exceeds all those in the backup stores, because a node
+    /// may not write over the backups of a higher incarnation.
     incarnation_min: u32,
 }
 

@@ -23,8 +23,9 @@ use serde_json::{Value, json};
 use crate::lost_periods::{Loss, LostPeriods, newest_quarantined_ms};
 use crate::restore::{Request, Restored};
 
-/// A restore this soon after a clean stop is a planned replacement. After a longer time, it is more likely
-/// that the node has run again without reaching the backup store.
+/// A restore of the final backup within this time of a clean stop counts as a planned replacement of the host, which
+/// causes no warning about lost hooks. After a longer time, it is more likely that the node has run again without
+/// reaching the backup store.
 const PLANNED_MS: u64 = 3_600_000;
 
 /// Writes the new incarnation to every shard in `into`, and records the restore in `lost-periods.json`. That

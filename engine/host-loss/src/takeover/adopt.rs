@@ -127,8 +127,8 @@ async fn store_on_core(
     Ok(counts)
 }
 
-/// Lowers every shard offset below `position`, and retries until that is durable. The caller must first call
-/// `limit_offset`, or a later commit could raise the offsets again.
+/// Lowers the offset of each shard so that it is less than `position`, and retries until that is durable. The caller
+/// must first cap the offsets with the intake log's `limit_offset`, or a later commit could raise the offsets again.
 pub(super) async fn rewind(core: &Rc<Core>, position: u64) {
     loop {
         let answers = ask::every_core(core, TIMEOUT, move |core| {

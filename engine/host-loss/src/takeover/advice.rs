@@ -52,8 +52,9 @@ pub(super) fn explain(
     });
     match *refusal {
         Refusal::Truncated { wanted, earliest } => {
-            // If the backup has a lower incarnation, `take-over` has raised the store's, and the other host has
-            // kept running since.
+            // A store's *incarnation* is a number that a restore or `ankusa take-over` raises. If the backup has a
+            // lower one and reaches the start of the log, another host kept running after `take-over` was run here, and
+            // its backup has the missing hooks.
             if let Some(Newest { manifest, .. }) = newest
                 && manifest.store.incarnation < store.incarnation
                 && manifest.offset().is_some_and(|at| at + 1 >= earliest)

@@ -81,8 +81,9 @@ pub fn may_displace_owner(system: &System, config: &Config) -> bool {
     })
 }
 
-/// Waits until the owner is silent while this node can write, or the operator takes over. Fails if the store keeps failing before the
-/// owner has answered once.
+/// Waits until the owner has not answered for `SILENCE`, or the operator runs `ankusa take-over`. Returns an error if
+/// the backup store fails for that long and the owner has never answered. After an answer, the owner is known to run,
+/// so the wait continues through any outage.
 pub fn wait(
     config: &Config,
     stores: &Stores,
@@ -164,9 +165,9 @@ fn poll(system: &System, prefix: &Objects, asked: &mut Option<Asked>) -> Result<
         .is_some())
 }
 
-/// Copies the current question to the answer file if the node is ready and the question differs from `answered`,
-/// the one that it answered last. Returns true if another node is waiting. The first question of a process does not
-/// show that, because it may be an old one.
+/// Copies the current question to the answer file if the node is ready and the question differs from `answered`, the
+/// one that it answered last. Returns true if another node is waiting. The result is false for the first question that
+/// this process answers, because that one may be left over from an earlier start.
 pub fn answer(
     stores: &Stores,
     answered: &mut Vec<u8>,

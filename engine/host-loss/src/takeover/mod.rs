@@ -34,8 +34,8 @@ use watch::Watch;
 /// Interval at which the tasks check whether work is due.
 const TICK: Duration = Duration::from_millis(50);
 
-/// How long the log is read after the last sign of another process. This covers the time that
-/// process needs to notice the takeover and finish its commits.
+/// How long every record of the log is read after the last sign of another process. This covers the time that process
+/// needs to notice the takeover and finish its commits.
 const OVERLAP_US: u64 = 15_000_000;
 
 /// How long a clean stop waits for the log to be read.
@@ -53,7 +53,8 @@ pub fn start(
     position: u64,
 ) {
     let watch = Rc::new(Watch::new(core, erased, backups, intake, position));
-    // The previous owner may still be running.
+    // If the prefix was used before, its previous owner may still be running. Read every new record, and keep the
+    // shards from storing a log position beyond the records that were read.
     let is_takeover = !survey.is_unused();
     if is_takeover {
         watch.extend();

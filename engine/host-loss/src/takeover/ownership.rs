@@ -36,6 +36,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 struct Ownership {
     watch: Rc<Watch>,
     prefix: PrefixClient,
+    /// Whether this process has owned the prefix at some time. If so, a different owner has taken it away.
     was_owner: bool,
     /// Whether the new owner of the prefix reads the same intake log as this process.
     shares_log: bool,
@@ -127,8 +128,8 @@ pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, i
     .await;
 }
 
-/// Whether the last backup found another copy of this store in the secondary. A replacement that was
-/// restored while the primary is unavailable shows only there.
+/// Whether the last backup found another copy of this data directory writing to the secondary backup store. A
+/// replacement that was restored while the primary backup store is unavailable can be detected only there.
 fn has_lost_secondary(backups: &Backups) -> bool {
     backups
         .secondary()
@@ -144,8 +145,8 @@ impl Ownership {
         let Some(writer) = self.watch.backups.shared.writer.get() else {
             return Ok(None);
         };
-        // IMPORTANT: the head and the last backup are sampled before the owner is read, or a stale owner could look
-        // new.
+        // IMPORTANT: read the head and the result of the last backup before the owner file. Otherwise this process
+        // could take the prefix in between, and would then mistake the previous owner for one that has superseded it.
         let (head, (.., last)) = (log.head(), self.watch.backups.runs());
         self.was_owner |= last.number.is_some() || last.conflict == Some(Conflict::Shared);
         let (config, own) = (core.config(), writer.clone());

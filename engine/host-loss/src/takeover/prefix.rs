@@ -3,9 +3,10 @@
 //! The blocking calls run on a thread of their own, because the backup worker can be busy with one
 //! backup for minutes.
 //!
-//! The *prefix* is the node's folder in the primary backup store. Its *owner* is the one process that may use the
-//! node ID, and any other is *superseded*. A *note* asks the owner to read the intake log again from a position. A
-//! store's *incarnation* rises with each restore.
+//! The *prefix* is the node's folder in the primary backup store. Its *owner* is the one process that may use the node
+//! ID, and any other is *superseded*. A *note* asks the owner to read the intake log again from a position. A parameter
+//! named `store` describes the node's data directory, whose *incarnation* rises with each restore. A node is *joining*
+//! if `ankusa init --join` has just added it to a fleet.
 
 use std::error::Error;
 use std::sync::{Arc, Mutex};
@@ -63,6 +64,7 @@ pub(super) struct Note {
 /// What the prefix holds. The default stands for a prefix that could not be read.
 #[derive(Default)]
 pub struct Survey {
+    /// Whether the prefix could be read.
     is_known: bool,
     /// The data directory records that it was superseded.
     is_flagged: bool,
@@ -201,7 +203,8 @@ impl Survey {
         self.is_known && self.owner.is_none() && !self.has_backups
     }
 
-    /// Whether `store` may start without a search of the log, because `init --join` has found its ID unused.
+    /// Whether the node may serve before it has searched the intake log for earlier hooks with its ID. That is allowed
+    /// at the first start of a joining node whose prefix was never used. See `defer_search`.
     pub fn may_defer_search(&self, store: &StoreFacts) -> bool {
         self.is_joining && self.is_unused() && store.intake_partition.is_none()
     }
@@ -241,7 +244,8 @@ impl Survey {
         }
     }
 
-    /// What a replay into `store` needs to know. `intake.new_node` is ignored if another store
+    /// Returns what a replay of the intake log needs to know about the node's past: whether its ID is new, the log
+    /// position of its newest backup, and whether to repeat deliveries. `intake.new_node` is ignored if another store
     /// has used the prefix, or if the prefix could not be read.
     pub fn history(&self, config: &Config, store: &StoreFacts) -> History {
         let is_ours = self

@@ -88,7 +88,8 @@ impl Watch {
         self.extend();
         self.rewinds.set(self.rewinds.get() + 1);
         self.set_next(position);
-        // An offset below the start of the log would make a restore report a gap.
+        // An offset below the start of the log would make a restore report missing records. So do not go below that
+        // start, and keep old records from being deleted until a backup has the lowered offsets.
         let backups = &self.backups.shared;
         let position = lock(&backups.trim_limit).begin_rewind(position);
         let bounds = self.intake.adapter.log().bounds(self.partition());
@@ -231,7 +232,8 @@ impl Watch {
         if self.is_active() {
             self.extend();
         } else {
-            // The offsets, here and in the backups, have passed records outside the sample.
+            // The other process may also have hooks in the records that no sample covered. The offsets of the shards
+            // and of the backups are already past those, so lower the offsets and take a new backup.
             self.read_again_from(self.next.get()).await;
             self.backups.now();
         }

@@ -8,9 +8,9 @@
 //! - [`Release`] verifies hooks again, and commits those that now pass.
 //! - [`by_source`] counts the hooks of each source, and [`unprotected`] those that no backup includes.
 //!
-//! A hook for which the provider may have got a 2xx will not be sent again, so it never expires before the others. A
-//! *stray* request has nothing that its source expects in a hook. The expiry of any other adds a *gap*, a period in
-//! which an event may have been missed.
+//! If the provider may have got a 2xx for a hook, it will not send the hook again, so such a hook is kept at least as
+//! long as the others. A request is *stray* if it has nothing that its source expects in a hook. When a request that is
+//! not stray expires, the node records a *gap*, a period in which an event may have been missed.
 //!
 //! Everything runs on the core that owns the shard. A scan yields after each slice of rows, so that requests go on.
 
@@ -97,8 +97,8 @@ async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
 /// The times of receipt before which quarantined requests expire.
 #[derive(Clone, Copy)]
 struct Expiry {
-    /// The limit for a request that may be a provider's acknowledged event, or 0 if those never expire. It is never
-    /// later than `others_ms`, the limit for all other requests.
+    /// Applies to a request that may be a real event for which the provider got a 2xx. It is 0 if those never expire,
+    /// and it is never later than `others_ms`, which applies to all other requests.
     acknowledged_ms: u64,
     others_ms: u64,
 }
@@ -127,7 +127,8 @@ impl Expiry {
 
 /// Deletes the hooks whose retention has ended.
 async fn expire(core: Rc<Core>, retention: Arc<RetentionHold>) {
-    // By shard: the last hook that was examined. The oldest hooks may never expire, so each round continues there.
+    // The last hook that was examined in each shard. Each round continues after it, because a round that began with the
+    // oldest hooks might see only hooks that never expire.
     let mut cursors = HashMap::new();
     while !core.is_stopping() {
         let expiry = Expiry::of(&core, &retention);

@@ -27,8 +27,8 @@ use futures_util::future::join_all;
 
 use super::{Direction, SLICE_ROWS, is_selected, scan};
 
-/// The hooks of a step are committed concurrently, unless a sink is `ordered` or a source has `split`. These
-/// limits bound its memory.
+/// The most hooks and bytes in one step. They limit its memory, because the hooks of a step are committed concurrently
+/// unless a sink is `ordered` or a source has `split`.
 const STEP_HOOKS: usize = 64;
 const STEP_BYTES: u64 = 1 << 20;
 
@@ -92,7 +92,7 @@ impl Release {
         let mut ids = self.next_ids(&page, &page.cursor).await;
         let is_end = ids.is_empty();
         ids.retain(|id| page.reaches(*id));
-        // The time of the release must precede those of the deliveries.
+        // Read the time before the commits, so that the event history shows a hook's release before its deliveries.
         let began_ms = self.core.host().wall_ms();
         let is_selected = |sink: &SinkName| page.selection.has_source(&sink.tenant, &sink.source);
         let is_ordered = self.shard.dispatch.has_ordered(is_selected).await;
@@ -145,7 +145,7 @@ impl Release {
             step.is_end = self.next_ids(&page, &step.cursor).await.is_empty();
         }
         if !page.dry_run {
-            // A commit ends the quarantined copy only if it stores the same hook in the same shard. The copy of a
+            // A commit removes the quarantined copy only if it stores the same hook in the same shard. The copy of a
             // duplicate, of a split request, or of a hook that moved to the core's home shard must be deleted here.
             let ids = Vec::from_iter(released.iter().map(|(id, _)| *id));
             (super::delete(&self.core, &self.shard, &ids, End::Moved).await)

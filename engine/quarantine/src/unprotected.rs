@@ -1,11 +1,11 @@
 //! Counts the quarantined hooks that no backup includes, and requests a backup for new ones.
 //!
-//! In `disk` mode, a backup is their only second copy. In `dual` mode, they are not published again if the intake log
-//! loses them.
+//! In `disk` mode, a backup is their only second copy. In `dual` mode, the intake log has a copy too, but the node does
+//! not publish quarantined hooks again if the log loses them.
 //!
-//! The count compares each hook's *seq*, its number within the shard, with the end of the newest backups. It
-//! therefore needs no stored state, and is the same after a restart. A hook that was rescued from another node does
-//! not count, because that node's backup has it until this node's does. Each core scans its own shards.
+//! The count compares each hook's *seq*, its number within the shard, with the end of the newest backups. It therefore
+//! needs no stored state, and is the same after a restart. A hook that was copied from the backup of a lost node counts
+//! as included, because that backup is kept until a backup of this node has the hook. Each core scans its own shards.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -61,8 +61,8 @@ impl Scan {
     }
 }
 
-/// The quarantined hooks of this core that no backup includes. A shard with more than one slice of
-/// rows uses the result of its last scan.
+/// The quarantined hooks of this core that no backup includes. This function cannot yield, so for a shard with more
+/// than `SLICE_ROWS` rows it uses the result of the last scan by `watch`.
 pub fn count(core: &Core, backups: &Backups) -> u64 {
     let of_shard = |shard: &Rc<Shard<_>>| {
         let state = shard.store.state();

@@ -1,7 +1,8 @@
 //! Links each problem to the open problem from which it follows, so that one incident needs one alert. Pure.
 //!
-//! A warning that the node will soon refuse hooks follows only from that refusal. A report of lost or missed events
-//! follows from nothing.
+//! A problem *follows* from another if that one explains it, as a full disk explains a failed backup. Two kinds are
+//! restricted, so that they keep their own alerts. A warning that the node will soon refuse hooks can follow only from
+//! the problem that reports that refusal. A report of lost or missed events never follows from another problem.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use super::{Code, Listed, Problem, Severity, Subject};
 /// The open problem from which another one follows, directly or through a chain.
 #[derive(Clone, Debug)]
 pub struct Cause {
-    /// The ID of a problem that follows from no other.
+    /// The ID of the problem at the start of the chain, which follows from no other.
     pub id: String,
     /// Whether the problem that follows needs no alert of its own: it is no more severe than one of its causes, and
     /// reports no loss.
@@ -22,7 +23,7 @@ pub struct Cause {
 pub struct Circumstances {
     /// The intake log is in `backup.store`, so an outage of that store also affects the log.
     pub has_bucket_log: bool,
-    /// `archive.store` and `backup.store` are in the same kind of service.
+    /// `archive.store` and `backup.store` are in the same kind of service, so one outage is assumed to affect both.
     pub has_one_store: bool,
     /// Another node reports `configuration_outdated`.
     pub is_peer_behind: bool,
@@ -144,7 +145,8 @@ fn scopes(subject: &Subject) -> Vec<Subject> {
 /// Sets `cause` in each problem that follows from another, and `server` in each problem of a sink that cannot reach
 /// its server.
 pub fn link(all: &mut [Listed], circumstances: &Circumstances) {
-    // A problem of the whole node can follow from one of any subject, which is filed under `None`.
+    // `open` finds a problem by its code and subject. The first problem of each code is also stored with `None` as the
+    // subject, because a problem of the whole node can follow from a problem with any subject.
     let mut open = BTreeMap::new();
     let mut rules = BTreeMap::new();
     for (index, Listed { problem, .. }) in all.iter().enumerate() {

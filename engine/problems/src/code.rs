@@ -52,8 +52,9 @@ pub enum Effect {
 pub(super) enum Alert {
     /// `AnkusaProblem`.
     General,
+    /// A rule that is specific to this problem.
     Own,
-    /// The condition is usually intended.
+    /// No rule fires, because the condition is usually intended.
     Never,
 }
 
@@ -170,7 +171,8 @@ codes! {
     DedupeUrlChanges = "dedupe_url_changes", Source, Never, Harmless;
     DeliveryLoop = "delivery_loop", Source, General, Gap(Refused);
     GroupMissing = "group_missing", Source, General, Harmless;
-    // The `hooks_` prefix keeps this code out of `AnkusaProblem` in the alert rules that users have installed.
+    // This code must raise no alert. Its word begins with `hooks_` because the general rule `AnkusaProblem` ignores
+    // that prefix, also in the older versions of the rule that users have installed.
     HooksGap = "hooks_gap", Source, Never, Harmless;
     HooksRateLimited = "hooks_rate_limited", Source, Own, Gap(RateLimited);
     HooksTooLarge = "hooks_too_large", Source, Own, Gap(TooLarge);
@@ -242,8 +244,8 @@ impl Code {
         )
     }
 
-    /// Whether release 0.4.0 used the code alone as the problem's ID. An acknowledgement that it has stored then
-    /// has no subject.
+    /// Whether release 0.4.0 used the code alone as the problem's ID. An acknowledgement that was stored by that
+    /// release has no subject, and must still apply.
     pub fn was_an_id(self) -> bool {
         matches!(
             self,

@@ -77,11 +77,14 @@ pub struct Problem {
     pub loss: Option<Loss>,
     /// Its ID in release 0.4.0, if that differs. An acknowledgement of either ID applies.
     pub former_id: Option<String>,
-    /// The number of affected hooks, if its growth causes another notification. Otherwise 0.
+    /// The number of affected hooks. When it grows, the operator is notified again. It is 0 for a problem that needs no
+    /// such notification.
     pub count: u64,
-    /// The separate faults that it stands for, if a new one causes another notification.
+    /// The names of the separate faults that this problem combines. When one is added, the operator is notified again.
+    /// It is empty for a problem that needs no such notification.
     pub members: BTreeSet<String>,
-    /// Its cause may have been repaired. It keeps an alert open, but raises none.
+    /// Whether the fault may already have been repaired. Such a problem keeps an existing alert open, but does not
+    /// raise a new one.
     pub may_be_repaired: bool,
     /// Whether the problem is only a note, because the affected events should arrive without the operator's help.
     pub is_note: bool,
@@ -102,7 +105,8 @@ impl Severity {
     }
 }
 
-/// Why the node cannot get its automatic certificate. The thread that orders it sets this.
+/// The problem that keeps the node from getting its automatic TLS certificate, if any. It is set by the thread that
+/// orders the certificate.
 #[derive(Clone, Default)]
 pub struct CertificateProblem(pub std::sync::Arc<std::sync::Mutex<Option<Problem>>>);
 
@@ -152,7 +156,7 @@ impl Problem {
         Problem::new(Severity::Warning, code, subject, message, advice)
     }
 
-    /// Adds the hooks that may be lost. Such a problem is never redundant beside its cause.
+    /// Adds the hooks that may be lost. Such a problem gets its own alert even if it follows from another problem.
     pub fn with_loss(self, loss: Loss) -> Problem {
         Problem {
             loss: Some(loss),

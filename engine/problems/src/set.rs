@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Code, Problem, Scope, Severity};
 
-/// How many problems with one code and severity are listed first. Further ones follow those of other codes.
+/// In the sorted list, only this many problems with the same code and severity come first. The rest follow the problems
+/// with other codes, so that one frequent code does not hide the others.
 const LEADING_PER_CODE: usize = 3;
 
 /// A problem in a [`Set`], with its acknowledgement.

@@ -23,7 +23,8 @@ pub enum Error {
     /// The write-ahead log could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The log is unavailable, belongs to another store, or lacks records that the store needs.
+    /// The log is unavailable, belongs to another store, or lacks records that the store needs. The message gives the
+    /// remedy for a node, whose `intake.node_id` is [`Options::name`](crate::Options::name) here.
     #[error(transparent)]
     Recovery(#[from] Box<ankusa_recovery::Refusal>),
     /// The hook exceeds a limit of [`Hook`](crate::Hook). Nothing is stored, and a retry fails again.
@@ -36,10 +37,13 @@ pub enum Error {
         /// The limit.
         max: usize,
     },
+    /// The key is empty. That usually means a missing identifier, and would make unrelated hooks retries of the first.
+    #[error("the key is empty; commit the hook without a key instead")]
+    EmptyKey,
     /// The store accepts no hook now, for example because the disk is full. Nothing is stored.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Too many commits are waiting, or this one has waited too long. Nothing is stored.
+    /// 10,000 commits or 64 MiB are waiting, or this commit has waited for ten seconds. Nothing is stored.
     #[error("too many commits are waiting")]
     Overload,
     /// The log keeps failing, or too many hooks lack one of their copies. Nothing is stored.

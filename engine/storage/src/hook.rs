@@ -18,16 +18,16 @@ pub(crate) const RECORD_FIXED_BYTES: usize = 512;
 /// The bytes to keep, and the key by which a retry is recognized.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hook {
-    /// At most [`Hook::KEY_BYTES_MAX`]. Without a key, every commit stores a new hook.
+    /// From one byte to [`Hook::KEY_BYTES_MAX`]. Without a key, every commit stores a new hook.
     pub key: Option<Bytes>,
     /// At most [`Hook::BODY_BYTES_MAX`].
     pub body: Bytes,
 }
 
 impl Hook {
-    /// The size limit of a key.
+    /// The size limit of a key, 1 KiB.
     pub const KEY_BYTES_MAX: usize = 1 << 10;
-    /// The size limit of a body.
+    /// The size limit of a body, 1 MiB.
     pub const BODY_BYTES_MAX: usize = 1 << 20;
 
     /// A hook without a key.
@@ -46,7 +46,10 @@ impl Hook {
         }
     }
 
-    pub(crate) fn check_size(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        if self.key.as_ref().is_some_and(Bytes::is_empty) {
+            return Err(Error::EmptyKey);
+        }
         let check = |part, bytes, max| match bytes <= max {
             true => Ok(()),
             false => Err(Error::TooLarge { part, bytes, max }),
@@ -64,6 +67,7 @@ impl Hook {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The hook's ID, which stays the same after a recovery. For a retry, it is that of the first hook.
+    /// IDs do not sort in the order of their commits.
     pub id: HookId,
     /// Whether the key was known, so that nothing was stored.
     pub is_retry: bool,

@@ -25,7 +25,8 @@
 //!   has another body.
 //! - After an error, a hook may be stored all the same. Repeat the commit with the same key until it succeeds.
 //! - If the directory is lost, [`Storage::open`] recovers every hook from the log, with its key. That includes the hooks
-//!   that were finished, so a consumer must tolerate a repeat. It recognizes one by its [`HookId`].
+//!   that were finished while the store had its log, so a consumer must tolerate a repeat.
+//!   It recognizes one by its [`HookId`].
 //!
 //! # Threads
 //!
@@ -39,6 +40,7 @@
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 
+mod connection;
 mod error;
 mod hook;
 mod open;

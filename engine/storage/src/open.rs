@@ -17,6 +17,7 @@ use ankusa_wal::host::LocalFuture;
 use ankusa_wal::simple_host::SimpleHost;
 use ankusa_wal::{DedupeRow, Host, OpenError, Outcome, Seq, ShardId, StoreConfig, TaskClass};
 
+use crate::connection::{Connection, LogClient};
 use crate::hook::RECORD_FIXED_BYTES;
 use crate::recover::{Facts, LocalParts, LocalPort, Part, apply_stamp, failed, node_state};
 use crate::storage::{SINK, SOURCE, Shared, TENANT};
@@ -60,8 +61,11 @@ impl Storage {
     /// Opens the store, or creates it. With a log, it first recovers the hooks that only the log has, and publishes those
     /// that only the disk has. It must run inside [`on_core`](crate::on_core), and blocks that core briefly.
     ///
+    /// A log that is new to the store counts as a replacement for a lost one, and gets the unfinished hooks.
+    ///
     /// # Errors
-    /// It fails rather than open a store that may lack a committed hook.
+    /// It fails rather than open a store that may lack a committed hook. If the directory is locked, even by this process,
+    /// it blocks the core for two seconds and then fails, so await [`Storage::close`] before you open a store again.
     pub async fn open(options: Options) -> Result<Storage, Error> {
         let host: Rc<dyn Host> = Rc::new(SimpleHost::default());
         let random =
@@ -81,7 +85,7 @@ impl Storage {
             QUEUE.deadline_us,
             Box::new(|_, _| {}),
         ));
-        let core_log = match &options.log {
+        let client = match &options.log {
             Some(log) => {
                 let connected = connect(&**log, &options.name, &facts, &host, &claims).await;
                 Some(connected.map_err(|error| Box::new(Refusal::Log(error)))?)
@@ -105,11 +109,11 @@ impl Storage {
             },
             queue: QUEUE,
             group: GROUP,
-            log: core_log.clone(),
+            log: client.as_ref().map(|client| Rc::clone(&client.core_log)),
             listener: Rc::new(Unobserved),
         })
         .await?;
-        core_log.iter().for_each(CoreLog::start);
+        client.iter().for_each(|client| client.core_log.start());
         let shared = Rc::new(Shared {
             sink: engine
                 .sink_no(TENANT, SOURCE, SINK)
@@ -123,7 +127,7 @@ impl Storage {
         let mut storage = Storage {
             engine: Rc::new(engine),
             shared,
-            core_log,
+            _client: client,
             recovered: 0,
             is_closed: false,
             directory: Rc::new(Directory(RefCell::new(home))),
@@ -212,7 +216,7 @@ async fn connect(
     facts: &StoreFacts,
     host: &Rc<dyn Host>,
     claims: &Rc<ClaimRouter>,
-) -> Result<Rc<CoreLog>, AskError> {
+) -> Result<LogClient, AskError> {
     let reader = log.reader();
     let partition = match reader
         .verify(EXPECTED)
@@ -224,14 +228,19 @@ async fn connect(
     };
     let node = NodeLog::new(DUAL, 1);
     node.note_head(reader.bounds(partition).await?.head, node.ask_head());
-    Ok(CoreLog::new(CoreLogParts {
+    let connection = Rc::new(Connection::new(log.connect(partition, name).await?));
+    let core_log = CoreLog::new(CoreLogParts {
         node,
         core: 0,
-        publisher: log.connect(partition, name).await?,
+        publisher: connection.clone(),
         host: Rc::clone(host),
         claims: claims.clone(),
         observer: Rc::new(Unobserved),
-    }))
+    });
+    Ok(LogClient {
+        core_log,
+        connection,
+    })
 }
 
 async fn sweep_keys(shared: Weak<Shared>) {

@@ -16,11 +16,13 @@ pub struct Options {
     /// The log that keeps a second copy of each hook. The default is none.
     pub log: Option<Rc<dyn Log>>,
     /// The name of this store's records in the log. A store that replaces a lost one must have the same name, and no two
-    /// open stores may share one. The default is `node`.
+    /// open stores may share one. Neither rule can be checked: a replacement with another name opens empty, and stores that
+    /// share a name recover each other's hooks. The default is `node`.
     pub name: String,
     /// How long a hook with the same key is a retry. The default is three days.
     pub key_ttl: Duration,
-    /// The size of one file of the write-ahead log, a multiple of 4 KiB and at least 2 MiB. The default is 8 MiB. The store
+    /// The size of one file of the write-ahead log, a multiple of 4 KiB and at least 2 MiB, so that the largest hook fits.
+    /// The default is 8 MiB. The store
     /// refuses hooks while the disk has no room for two more files.
     pub segment_bytes: u64,
 }

@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use ankusa_commit::Engine;
 use ankusa_commit::claims::{Claim, ClaimRouter, ClaimStore, Claimed, KeyHash, dedupe_hash};
-use ankusa_commit::dual::CoreLog;
 use ankusa_commit::group::{LogHalf, NotTaken, Verdict};
 use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::state::{HookSlot, RowState};
@@ -15,6 +14,7 @@ use ankusa_wal::{
 use bytes::Bytes;
 use futures_channel::oneshot;
 
+use crate::connection::LogClient;
 use crate::hook::{Submitted, new_id};
 use crate::open::Directory;
 use crate::{Error, Hook, Receipt};
@@ -31,7 +31,8 @@ pub(crate) const SINK: &[u8] = b"consumer";
 pub struct Storage {
     pub(crate) engine: Rc<Engine<GlommioDisk>>,
     pub(crate) shared: Rc<Shared>,
-    pub(crate) core_log: Option<Rc<CoreLog>>,
+    /// Dropping it disconnects from the log.
+    pub(crate) _client: Option<LogClient>,
     pub(crate) recovered: u64,
     pub(crate) is_closed: bool,
     /// Holds the lock on the directory.
@@ -63,13 +64,14 @@ impl Storage {
     /// Stores a hook, unless it is a retry. If another commit with its key is in progress, waits for that first.
     ///
     /// # Errors
-    /// Each variant of [`Error`] says whether the hook is stored. All but [`Error::TooLarge`] are temporary.
+    /// Each variant of [`Error`] says whether the hook is stored. All but [`Error::TooLarge`] and [`Error::EmptyKey`] are
+    /// temporary.
     ///
     /// # Cancel safety
     /// If the future is dropped, the hook may be stored all the same.
     pub async fn commit(&self, hook: Hook) -> Result<Receipt, Error> {
         let (shared, commit) = (&self.shared, &self.engine.commit);
-        hook.check_size()?;
+        hook.check()?;
         let (id, began_us) = (new_id(&*shared.host), shared.host.mono_us());
         let mut claim = None;
         if let Some(key) = &hook.key {
@@ -146,6 +148,9 @@ impl Storage {
     /// Records durably that the hook is no longer needed, so that the store can reuse its space. Its key stays known.
     ///
     /// It has no timeout. While writes to the disk fail, it keeps waiting, and the hook stays in the store.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the hook is already finished. Calls for one hook that overlap can all succeed.
     pub async fn finish(&self, id: HookId) -> Result<(), Error> {
         let delivered = Record::Delivery(Delivery {
             seq: self.seq_of(id)?,
@@ -187,9 +192,6 @@ impl Storage {
 
 impl Drop for Storage {
     fn drop(&mut self) {
-        if let Some(log) = &self.core_log {
-            log.stop();
-        }
         if self.is_closed {
             return;
         }

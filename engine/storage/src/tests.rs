@@ -163,3 +163,47 @@ fn a_log_that_has_dropped_hooks_does_not_replace_a_disk() {
         Ok(())
     });
 }
+
+#[test]
+fn closing_a_store_releases_its_log() {
+    run(|dir| async move {
+        for is_retry in [false, true] {
+            let storage = Storage::open(options(&dir).with_log(log_in(&dir))).await?;
+            assert_eq!(storage.commit(keyed("a")).await?.is_retry, is_retry);
+            storage.close().await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn an_empty_key_is_refused() {
+    run(|dir| async move {
+        let storage = Storage::open(options(&dir)).await?;
+        assert!(matches!(
+            storage.commit(keyed("")).await,
+            Err(Error::EmptyKey)
+        ));
+        assert!(storage.unfinished(1).is_empty());
+        storage.close().await
+    });
+}
+
+#[test]
+fn a_new_log_gets_the_unfinished_hooks() {
+    run(|dir| async move {
+        let storage = Storage::open(options(&dir).with_log(log_in(&dir))).await?;
+        let id = storage.commit(keyed("a")).await?.id;
+        storage.close().await?;
+
+        let new_log = || log_in(&dir.join("other"));
+        Storage::open(options(&dir).with_log(new_log()))
+            .await?
+            .close()
+            .await?;
+        std::fs::remove_dir_all(dir.join("disk")).unwrap();
+        let storage = Storage::open(options(&dir).with_log(new_log())).await?;
+        assert_eq!(storage.unfinished(9), [id]);
+        storage.close().await
+    });
+}

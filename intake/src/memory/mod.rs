@@ -46,7 +46,8 @@ pub struct MemoryOptions {
     pub partitions: u32,
     /// Whether to sync records before confirming them. Disable it only for benchmarks.
     pub sync: bool,
-    /// When a partition exceeds twice this size, its oldest records are dropped.
+    /// When a partition exceeds twice this size, its oldest records are dropped. A store that is lost cannot be recovered
+    /// from the log alone after that.
     pub retention_bytes: Option<u64>,
 }
 
@@ -61,7 +62,8 @@ impl Drop for Closer {
     }
 }
 
-/// A memory log. Cloned handles share it; the last one closes it.
+/// A log in local files, which confirms a record once it is synced. Cloned handles share it, and the last one closes it.
+/// Apart from `open` and `publisher`, its own methods serve tests, and most inject faults.
 #[derive(Clone)]
 pub struct MemoryLog {
     shared: Arc<Shared>,

@@ -163,10 +163,18 @@ fn view(shard: u16, state: &State, hook: &Hook, row: &Row) -> Option<DeadLetter>
     })
 }
 
+/// Builds a page from the `limit` newest dead letters that the shards have offered. Also returns the cursor of the next
+/// page, or `None` if there is no next page.
+///
+/// If the page has all of a shard's candidates, that shard continues at `Offer::to`, where its scan stopped. Otherwise
+/// it continues after its last dead letter on the page, or at `Offer::from`, where its scan began, if it has none
+/// there. The candidates that did not fit are thus offered again.
 fn merge<T>(offers: Vec<Offer<T>>, limit: usize) -> (Vec<T>, Option<Cursors>) {
     let mut cursors = Cursors::default();
     let mut has_more = false;
+    // For each candidate: the time of its final failure, its shard, the shard's position after it, and the item.
     let mut all: Vec<(u32, u16, u64, T)> = Vec::new();
+    // For each shard: the number of its candidates that are not on the page, and the position where its scan stopped.
     let mut ends = BTreeMap::new();
     for offer in offers {
         cursors.0.insert(offer.shard, offer.from);

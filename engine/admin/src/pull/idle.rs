@@ -1,7 +1,8 @@
 //! Counts the backlog of each pull queue, logs the warnings, and applies `discard_after_ms`. Runs on every core.
 //!
-//! A queue is *idle* if no consumer has polled it for some time. Hooks are discarded only from a queue that a *check*
-//! has found idle on every node of the fleet; `activity.rs` makes those checks.
+//! A queue's *idle period* begins when a consumer last polled it or held a lease. The queue is *idle* once that period
+//! reaches `idle_time`, which is `discard_after_ms` but at most one hour. Hooks are discarded only from a queue that a
+//! *check* has found idle on every node of the fleet; `activity.rs` makes those checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -44,7 +45,7 @@ pub(super) async fn watch(core: Rc<Core>, services: Services, port: Arc<Port>) {
                     .pull_sink(&queue.name)
                     .and_then(|own| own.discard_after)
                 else {
-                    // The idle time does not run while `discard_after_ms` is unset. Otherwise a reload that sets it
+                    // The idle period does not run while `discard_after_ms` is unset. Otherwise a reload that sets it
                     // would discard hooks at once, before any warning.
                     lock(&queue.usage).restart(port.queues.clock.now());
                     continue;
@@ -104,14 +105,14 @@ struct Pass<'a, D: Disk> {
 
 impl<D: Disk> Pass<'_, D> {
     /// Returns the time of the check that found the queue idle on all nodes, or `None` if hooks may not be discarded
-    /// now. The idle time starts again if the sink is paused or otherwise not running.
+    /// now. The idle period starts again if the sink is paused or otherwise not running.
     fn allowing_check(&self) -> Option<Instant> {
         let state = self.shard.dispatch.sink_state(self.sink);
         let is_running = matches!(state, LaneState::Live(lane) if !lane.paused);
         let (idle_time, mut usage) = (idle_time(Some(self.age)), lock(&self.queue.usage));
         let arrival_age = Duration::from_millis(self.queue.demand.take_arrival_age_ms());
         // A hook that was already old when it entered the queue has had little chance to be pulled, so it also restarts
-        // the idle time.
+        // the idle period. `arrival_age` is the highest such age since the previous call.
         if !is_running || arrival_age >= idle_time / 4 {
             usage.restart(self.port.queues.clock.now());
         }
@@ -132,6 +133,7 @@ impl<D: Disk> Pass<'_, D> {
             .expiry_ms()
             .saturating_sub(self.age.as_millis() as u64);
         let expired = Vec::from_iter(oldest.range(..(before_ms, 0)).map(|(_, row)| row.seq));
+        // The scan can yield to other tasks, so a consumer may have polled since the discard was allowed.
         if expired.is_empty() || self.allowing_check().is_none() || core.is_stopping() {
             return;
         }
@@ -139,6 +141,7 @@ impl<D: Disk> Pass<'_, D> {
         if hooks == 0 {
             return;
         }
+        // More expired hooks may remain. The next scan needs a new check, so ask for one ahead of its schedule.
         if hooks == SCAN_ROWS_MAX || hooks < expired.len() {
             lock(&self.queue.usage).request_check();
         }

@@ -1,6 +1,8 @@
-//! Reports the gaps of the last day that no operator has settled. Runs on the admin core.
+//! Reports the open gaps of the last day as problems in the status. Runs on the admin core.
 //!
 //! A *gap* is a period in which an event may not have been stored, and gaps that are close together form an *outage*.
+//! A gap is *open* until an operator *settles* it, that is, records that it has been dealt with.
+//!
 //! If an outage has ended and the provider will not resend its events, it is reported as a problem that sends a
 //! notification. Any other gap gets only a warning without a notification. That warning is left out if another problem
 //! already shows the gap's cause.
@@ -31,6 +33,8 @@ const QUIET_MS: u64 = 90_000;
 const DISTANCE_MS: u64 = 60 * MINUTE_MS;
 const NAMES_MAX: usize = 10;
 
+/// Returns the problems for the outages that need an operator, followed by the warnings for the other open gaps.
+/// `others` has the problems that the status already shows.
 pub(super) async fn problems(
     admin: &Admin,
     view: &Status,
@@ -52,6 +56,8 @@ pub(super) async fn problems(
     // The gaps of the whole node are normally combined into one problem. A caller that is limited to tenants cannot see
     // that problem, so it gets those gaps under each of its sources.
     let sees_node = view.tenants.is_none();
+    // `affected` collects the outages that send a notification. The other gaps become warnings without one: `of_node`
+    // collects those of the whole node, and `quiet` has at most one warning for each source.
     let mut affected = Vec::new();
     let mut of_node = Vec::new();
     let mut quiet = Vec::new();
@@ -63,10 +69,13 @@ pub(super) async fn problems(
         let mut notified = Vec::new();
         if sees_node && config.has_source(&rule.names.tenant, &rule.names.source) {
             let (mut open, _) = rule.gaps_in(&record, &(0..u64::MAX));
+            // `record.unready` is the period for which the node is unready now. It has not ended, and may yet turn out
+            // not to be a gap.
             open.retain(|own| Some(own.gap) != record.unready);
             notified = unrecovered(open, &times);
         }
         let (mut open, _) = rule.gaps_in(&record, &last_day);
+        // A gap needs no warning if the problem for its outage, or another problem, already shows it.
         open.retain(|Judged { gap, .. }| {
             let is_notified = view.now < gap.until_ms + WARNING_MS
                 && notified.iter().any(|own| own.end == gap.until_ms);
@@ -135,6 +144,7 @@ async fn outages(
     found
 }
 
+/// The times from which `unrecovered` decides whether a gap has ended.
 struct Times {
     started_ms: u64,
     /// When the node was last found ready.
@@ -177,8 +187,7 @@ fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
                 }
             };
             let is_notable = match gap.cause {
-                // These causes send no notification here. Requests wait on the socket during a restart, and an expired
-                // quarantine and a missing sink have problems of their own.
+                // These causes send no notification here. An expired quarantine and a missing sink have problems of their own.
                 Cause::Restart | Cause::QuarantineExpired | Cause::MissingSink => false,
                 cause if cause.is_absence() => gap.longest_ms(0) >= RESTART_MS,
                 // Gaps of unverified requests send no notification either. They have their own problems, and any client

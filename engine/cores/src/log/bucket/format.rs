@@ -1,7 +1,8 @@
 //! The format of the objects of the intake log in a bucket. No I/O.
 //!
-//! A *position* is the number of a record in the log. A *marker* is an object without records, which a writer
-//! creates at the end of the log before it appends.
+//! A *position* is the number of a record in the log. A *marker* is an object without records. A writer creates one at
+//! the end of the log before its first append, and again after a write that has failed or found its name taken.
+//! Markers remain when old objects are deleted, so a writer that has fallen behind finds the name of one taken.
 //!
 //! | Bytes | Content |
 //! |---|---|
@@ -9,12 +10,15 @@
 //! | 4 | The ID of the signing key |
 //! | 4 | The number of positions |
 //! | 16 | Random, so that two writers never produce the same object |
-//! | 4 | The start of the SHA-256 of the above, which tells damage from another key or format |
+//! | 4 | A checksum: the start of the SHA-256 of the above |
 //! | any | The records. A marker has none, and takes one position. |
 //! | 32 | The HMAC-SHA256 of the node ID, the first position and all of the above |
 //!
-//! A record is its number of fields in one byte, and the fields: the value, and then the values of its
-//! headers. Each field follows its length in 4 bytes. Numbers are little-endian.
+//! The checksum needs no key, so a reader can distinguish a damaged header from an intact one that has an unknown key
+//! or a newer format.
+//!
+//! A record begins with one byte that holds its number of fields. The first field is the record's value, and the
+//! others are the values of its headers. Each field is preceded by its length in 4 bytes. Numbers are little-endian.
 
 use ankusa_wal::planted;
 use aws_lc_rs::{constant_time, digest, hmac};

@@ -83,17 +83,20 @@ struct State {
     /// The records that wait for the writer. The queue has no limit, because each publisher limits its own records.
     queue: VecDeque<Queued>,
     /// The *progress records*, which list deliveries that have ended. They wait here to share an object with hooks.
-    /// There is at most one for each shard and publish timeout.
+    /// The list stays short, because a shard sends one only after its previous one was answered or has timed out.
     progress: Vec<Queued>,
-    /// When `progress` is written although no hook has come. `None` while it is empty.
+    /// The time at which `progress` is to be written even if no hook has arrived. `None` while it is empty.
     progress_due_at: Option<Instant>,
     /// A thread will write `progress` if no hook comes.
     has_progress_timer: bool,
     /// When progress records were last queued without a hook.
     progress_written_at: Option<Instant>,
+    /// The callers of `confirmed_head` that wait for the next write. If no record is waiting, the writer appends a
+    /// *probe* for them, which is a record whose only purpose is to confirm the head.
     probes: Vec<Answering<u64>>,
+    /// Whether the writer's thread is running. It exists only while there is work.
     is_writing: bool,
-    /// Counts the starts of the writer's thread.
+    /// Counts the starts of the writer's thread, so that `find_bounds` can tell whether it ran during a listing.
     runs: u64,
     /// The position after the writer's last object. `None` if the writer must first find the head again, as after a
     /// failed write or after another process has appended.
@@ -104,6 +107,7 @@ struct State {
     listed_at: Option<Instant>,
     /// Whether the head is from a listing after the last write.
     is_head_listed: bool,
+    /// Whether the store has passed the check that it refuses to replace an existing object.
     has_conditional_writes: bool,
     /// Whether a read has failed since the last read or write that succeeded.
     has_failed_read: bool,
@@ -255,7 +259,7 @@ impl BucketLog {
         Arc::clone(&lock(&self.client.config))
     }
 
-    /// Why the last write or check has failed.
+    /// Returns the error of a denied or repeatedly failing read, or else that of the last write if it has failed.
     pub fn error(&self) -> Option<String> {
         let state = self.state();
         state

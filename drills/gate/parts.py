@@ -66,7 +66,7 @@ BACKGROUND = Lane([
     Part("sim, tests", DEFAULT, tests=Tests("simulation")),
     Part("tests, slow", DEFAULT, tests=Tests("ankusa_.*", marks=[Mark.SLOW])),
     Part("sim, fleet, short", DEFAULT, "ANKUSA_FLEET_SEEDS=40 run_tests", FLEET_SEEDS),
-    Part("sim, fleet", SECOND, "ANKUSA_FLEET_SEEDS=${ANKUSA_FLEET_SEEDS:-100} run_tests", FLEET_SEEDS, paths=PRODUCT),
+    Part("sim, fleet", SECOND, "ANKUSA_FLEET_SEEDS=${ANKUSA_FLEET_SEEDS:-200} run_tests", FLEET_SEEDS, paths=PRODUCT),
     # The tests of drills/sim run the first 60 and 40 of these 100 seeds.
     Part("sim", SECOND, f"{DRILLS} sim --from {SEED + 60} --seeds 40", paths=PRODUCT),
     Part("sim, dual", SECOND, f"{DRILLS} sim --dual --from {SEED + 40} --seeds 60", paths=PRODUCT),

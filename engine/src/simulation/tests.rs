@@ -14,7 +14,7 @@ const THREADS: usize = 2;
 /// The seeds of `cargo test`. The gate runs more.
 const DEFAULT_SEEDS: u64 = ASSIGNED_SEEDS.end - 1;
 /// The seeds of the gate's second tier.
-const COVERING_SEEDS: u64 = 100;
+const COVERING_SEEDS: u64 = 200;
 /// What the covering seeds must reach.
 const REACHED: &str = "reply, probe, duplicate, limited, pulled, postponed, late delete, reload, takeover, retire, maintenance, unseen return, \
     exact node report, exact fleet report, all-clear, alarm, lost with the power, lost in a sync, \

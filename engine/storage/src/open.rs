@@ -127,7 +127,7 @@ impl Storage {
         let mut storage = Storage {
             engine: Rc::new(engine),
             shared,
-            _client: client,
+            client,
             recovered: 0,
             is_closed: false,
             directory: Rc::new(Directory(RefCell::new(home))),

@@ -32,7 +32,7 @@ pub struct Storage {
     pub(crate) engine: Rc<Engine<GlommioDisk>>,
     pub(crate) shared: Rc<Shared>,
     /// Dropping it disconnects from the log.
-    pub(crate) _client: Option<LogClient>,
+    pub(crate) client: Option<LogClient>,
     pub(crate) recovered: u64,
     pub(crate) is_closed: bool,
     /// Holds the lock on the directory.
@@ -197,10 +197,12 @@ impl Drop for Storage {
         }
         // The engine's tasks still write to the directory, so it stays locked until they have ended.
         let (engine, directory) = (Rc::clone(&self.engine), Rc::clone(&self.directory));
+        // The commits in progress end only if the log can still answer them.
+        let client = self.client.take();
         let close = async move {
             // A failure only makes the next open slower.
             let _ = engine.close().await;
-            drop(directory);
+            drop((client, directory));
         };
         self.shared.host.spawn(TaskClass::Commit, Box::pin(close));
     }

@@ -207,3 +207,23 @@ fn a_new_log_gets_the_unfinished_hooks() {
         storage.close().await
     });
 }
+
+#[test]
+fn a_store_that_is_dropped_during_a_commit_completes_it_and_unlocks() {
+    run(|dir| async move {
+        let log = log_in(&dir);
+        let storage = Storage::open(options(&dir).with_log(log.clone())).await?;
+        let begun = futures_lite::future::poll_once(storage.commit(keyed("a"))).await;
+        assert!(begun.is_none());
+        let directory = std::rc::Rc::downgrade(&storage.directory);
+        drop(storage);
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
+        while directory.strong_count() > 0 {
+            assert!(std::time::Instant::now() < deadline, "it is still locked");
+            ankusa_ring::sleep(std::time::Duration::from_millis(5)).await;
+        }
+        let storage = Storage::open(options(&dir).with_log(log)).await?;
+        assert!(storage.commit(keyed("a")).await?.is_retry);
+        storage.close().await
+    });
+}

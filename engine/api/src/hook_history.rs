@@ -83,6 +83,7 @@ impl HookHistory {
         (self.refusal_reason, self.event_type) = (trace.refused, trace.event_type);
         (self.group, self.batch_id) = (trace.group, trace.batch);
         self.size = self.size.or(trace.size);
+        self.commit_ms = trace.commit_ms;
         self.add_place(trace.id, "history", trace.tenant, trace.source, trace.key);
     }
 

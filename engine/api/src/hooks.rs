@@ -358,6 +358,9 @@ responses! {
         /// For an element of a batch, the id of its request.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub batch_id: Option<String>,
+        /// How long the hook's commit took, in milliseconds. Present if the history on disk has recorded it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub commit_ms: Option<u32>,
         /// The steps that the history has recorded for the hook, such as its delivery attempts.
         pub events: Vec<HistoryEvent>,
         /// The history in memory is complete from this time. Null if it is disabled.

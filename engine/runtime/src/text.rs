@@ -2,8 +2,17 @@
 
 /// A time in milliseconds since 1970, in RFC 3339 format.
 pub fn time(ms: u64) -> String {
+    time_with_decimals(ms, 0)
+}
+
+/// Like [`time`], but with the milliseconds.
+pub fn precise_time(ms: u64) -> String {
+    time_with_decimals(ms, 3)
+}
+
+fn time_with_decimals(ms: u64, decimals: usize) -> String {
     let at = jiff::Timestamp::from_millisecond(ms as i64);
-    at.map_or_else(|_| ms.to_string(), |at| format!("{at:.0}"))
+    at.map_or_else(|_| ms.to_string(), |at| format!("{at:.decimals$}"))
 }
 
 /// A duration in its two largest units.

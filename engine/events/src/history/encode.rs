@@ -109,6 +109,7 @@ impl Named {
         json.number(",\"erased_at\":", head.erased_at);
         json.number(",\"released_at\":", head.released_at);
         json.text(",\"released_as\":", head.released_as.as_bytes());
+        json.number(",\"commit_ms\":", head.commit_ms);
         let mut has_steps = false;
         for item in items {
             if let Fact::Event { event, .. } = &item.fact {
@@ -135,7 +136,10 @@ impl Named {
                 Fact::Arrival { fate, body_bytes } => {
                     (head.tenant, head.source, head.size) = (tenant, source, *body_bytes);
                     match *fate {
-                        Fate::Accepted { sinks, .. } => {
+                        Fate::Accepted {
+                            sinks, commit_us, ..
+                        } => {
+                            head.commit_ms = Some(commit_us / 1000);
                             (head.key, head.event_type) = (first, second);
                             head.sinks = head.sinks.max(Some(sinks));
                         }
@@ -224,6 +228,7 @@ pub(crate) struct Head<'a> {
     pub(crate) path: &'a [u8],
     pub(crate) size: Option<u64>,
     pub(crate) sinks: Option<u16>,
+    pub(crate) commit_ms: Option<u32>,
     pub(crate) erased_at: Option<u64>,
     pub(crate) released_at: Option<u64>,
     pub(crate) released_as: &'a str,

@@ -55,6 +55,8 @@ pub struct Trace {
     pub size: Option<u64>,
     /// How many sinks the hook has. Unknown until it is accepted.
     pub sinks: Option<u16>,
+    /// How long its commit took. Unknown for a hook that was recovered from the intake log.
+    pub commit_ms: Option<u32>,
     /// The reason, if it was put in quarantine.
     pub quarantined: Option<String>,
     /// The reason, if the request was refused.
@@ -150,6 +152,7 @@ impl Trace {
         self.holds_key |= other.holds_key;
         self.size = self.size.or(other.size);
         self.sinks = self.sinks.max(other.sinks);
+        self.commit_ms = self.commit_ms.or(other.commit_ms);
         self.erased_at = self.erased_at.or(other.erased_at);
         self.released_at = self.released_at.or(other.released_at);
         self.events.extend(other.events);

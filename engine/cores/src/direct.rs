@@ -19,7 +19,7 @@ use ankusa_limits::budget::{Amount, Budgets, Lease, Resource};
 use ankusa_limits::log_limited;
 use ankusa_routing::{Decision, Filters, Request};
 use ankusa_runtime::hasher::Hasher;
-use ankusa_runtime::metrics::{CoreMetrics, Metric, SourceSinkLabel};
+use ankusa_runtime::metrics::{CoreMetrics, SourceSinkLabel};
 use ankusa_runtime::names::SinkId;
 use ankusa_wal::format::envelope;
 use ankusa_wal::{Envelope, Host, Seq, SinkName, SinkNo, TaskClass};
@@ -165,14 +165,16 @@ impl Direct {
         sink.state.borrow_mut().in_flight -= 1;
         let result = outcome.metric_result();
         self.metrics.delivery(sink.plan.label, result);
-        self.metrics.sink_delivery(sink.label, result);
         if report.is_skipped {
             self.metrics.row_skipped(sink.label);
         }
         let took_us = self.host.mono_us().saturating_sub(began_us);
-        self.metrics
-            .observe(Metric::DispatchAttemptDuration, took_us);
+        self.metrics.sink_attempt(sink.label, result, took_us);
         let Some(cause) = outcome.cause() else {
+            if let Ok(hook) = &stored.hook {
+                let latency_ms = self.host.wall_ms().saturating_sub(hook.received_at_ms);
+                self.metrics.delivery_latency(sink.label, latency_ms);
+            }
             return true;
         };
         let (response, error) = (report.excerpt(), report.error);

@@ -69,9 +69,11 @@ pub(super) fn sample(core: &Running, server: Option<&Gauges>) {
     m.registry().node_set(Metric::LogLinesDropped, dropped);
     let (now_us, busy_us) = (core.host().mono_us(), core.host().busy().as_micros() as u64);
     observer.acks.borrow_mut().advance(now_us);
-    if observer.stalls.beat(now_us) {
+    if let Some(late_us) = observer.stalls.beat(now_us) {
         m.inc(Metric::CoreStalls);
+        m.add(Metric::CoreStalledTime, late_us);
     }
+    m.set(Metric::CoreBusyTime, busy_us);
     let previous = observer.last_busy.replace(BusyReading {
         at_us: now_us,
         busy_us,

@@ -7,6 +7,7 @@ mod oidc;
 mod risks;
 mod shares;
 mod teams;
+mod times;
 mod traces;
 mod with_collector;
 

@@ -70,6 +70,9 @@ pub trait Item {
     /// that the cache misses overlap.
     fn prefetch(&self) {}
 
+    /// Reports that the local half is durable. [`Item::settle`] follows when the log half has an outcome too.
+    fn durable(&self) {}
+
     /// Reports the result, exactly once. Must wake the request and must not block.
     fn settle(&self, seq: Seq, verdict: Verdict, stored: StoredState);
 

@@ -400,6 +400,9 @@ impl Committer {
         for entry in &mut group.entries {
             if group.local == Half::Done {
                 durable(entry.seq);
+                if let Some(item) = &entry.item {
+                    item.durable();
+                }
             }
             if let Some(item) = join(entry, group.local, group.floor, &mut self.freed, carry) {
                 group.unsettled -= 1;

@@ -64,7 +64,11 @@ pub(crate) struct IngestItem {
     /// The part of the shard's commit that publishes to the intake log. Set only in `dual` mode.
     pub(super) log: Option<Rc<dyn LogHalf>>,
     pub(super) host: Rc<dyn Host>,
+    /// When the hook became durable on this node.
+    pub(super) durable_us: Cell<Option<u64>>,
     pub(super) verdict: Cell<Option<Verdict>>,
+    /// When the verdict was set.
+    pub(super) decided_us: Cell<u64>,
     /// The hook's number within its shard. Set together with the verdict of a committed hook.
     pub(super) seq: Cell<Seq>,
     /// Whether the hook is carried, and the intake log has it. Set together with the verdict.
@@ -113,6 +117,10 @@ impl IngestItem {
     fn respond(&self, verdict: Verdict) {
         if self.verdict.get().is_none() {
             self.verdict.set(Some(verdict));
+            // Without an intake log, a durable hook gets its verdict in the same step.
+            let known_us = self.durable_us.get().filter(|_| self.log.is_none());
+            self.decided_us
+                .set(known_us.unwrap_or_else(|| self.host.mono_us()));
             if let (Some(test), Verdict::Committed) = (&self.source.test, verdict) {
                 test.first_id.get_or_init(|| self.id);
             }
@@ -306,6 +314,10 @@ impl Item for IngestItem {
         if let Some(claim) = &self.claim {
             self.claims.prefetch(claim.key);
         }
+    }
+
+    fn durable(&self) {
+        self.durable_us.set(Some(self.host.mono_us()));
     }
 
     fn settle(&self, seq: Seq, verdict: Verdict, stored: StoredState) {

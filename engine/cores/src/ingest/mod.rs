@@ -35,6 +35,7 @@ pub(crate) mod test_hook;
 pub(crate) mod traffic;
 mod urls;
 pub(crate) mod verify;
+mod waits;
 
 pub use acceptor::{Acceptor, DirectDelivery};
 pub use answers::refusal;
@@ -64,3 +65,4 @@ pub use sources::{Route, Source, SourceTable};
 pub use test_hook::separate_key;
 pub use traffic::{ConnectFailures, Counts, Delta, UnservedCounts};
 pub use verify::{KeySet, Reason, Verified, Verifier, bearer_claims, has_value, reason_labels};
+pub use waits::Waits;

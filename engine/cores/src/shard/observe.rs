@@ -18,12 +18,12 @@ use ankusa_routing::dedupe::MissingKey;
 use ankusa_runtime::metrics::recent::RecentLatency;
 use ankusa_runtime::metrics::{
     CoreMetrics, IngestOutcome, IntakeRefusal, Metric, RefusedReason, Registry, SourceLabel,
-    StallMeter,
+    StallMeter, WaitStage,
 };
 use ankusa_wal::Outcome as GroupOutcome;
 
-use crate::ingest::Observer;
 use crate::ingest::verify::Reason;
+use crate::ingest::{Observer, Waits};
 use crate::shard::dedupe_window::WindowMonitor;
 
 /// The interval of the sweep. Besides updating the gauges, it ends the waits for a dedupe key that have timed out, and
@@ -189,6 +189,14 @@ impl Observer for CoreObserver {
 
     fn committed(&self, micros: u64) {
         self.metrics.observe(Metric::WalCommitDuration, micros);
+        self.metrics.inc(Metric::CoreHooks);
+    }
+
+    fn waited(&self, waits: Waits) {
+        let metrics = &self.metrics;
+        metrics.ingest_wait(WaitStage::Disk, waits.disk_us);
+        metrics.ingest_wait(WaitStage::IntakeLog, waits.intake_log_us);
+        metrics.ingest_wait(WaitStage::Other, waits.other_us);
     }
 
     fn malformed(&self, doubt: MalformedPart) {

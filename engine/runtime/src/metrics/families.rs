@@ -92,6 +92,14 @@ impl Family {
             .product()
     }
 
+    /// The scale of a counter. A counter of time holds microseconds.
+    pub(super) fn counter_scale(&self) -> Scale {
+        match self.name.ends_with("_seconds_total") {
+            true => Scale::Micro,
+            false => Scale::Whole,
+        }
+    }
+
     /// Cells of one series: a histogram has its buckets and the sum.
     pub(super) fn cells_each(&self) -> usize {
         match self.kind {
@@ -136,6 +144,8 @@ families! {
         "Requests to a configured source, by outcome.";
     IngestDuration "ankusa_ingest_duration_seconds" Histogram(Micro), [], false,
         "Time from receiving the complete request to the response.";
+    IngestWait "ankusa_ingest_wait_seconds" Histogram(Micro), [Words("stage", WaitStage::WORDS)], false,
+        "A hook's time until the result of its commit, divided into stages that add up to that time.";
     IngestRefused "ankusa_ingest_refused_total" Counter, [Words("reason", RefusedReason::WORDS)], false,
         "Requests rejected before a source processed them, by reason.";
     IngestMalformed "ankusa_ingest_malformed_total" Counter, [Words("reason", MalformedPart::WORDS)], false,
@@ -163,7 +173,7 @@ families! {
     WalCommitDuration "ankusa_wal_commit_duration_seconds" Histogram(Micro), [], false,
         "Time from queueing a hook until its group is durable and, in dual mode, the intake log has confirmed it.";
     WalSyncDuration "ankusa_wal_sync_duration_seconds" Histogram(Micro), [], false,
-        "Time to write and sync a group.";
+        "Time to write and sync a group. Each group counts once, however many hooks wait for it.";
     WalCommitBatchSize "ankusa_wal_commit_batch_size" Histogram(Whole), [], false,
         "Records per group.";
     WalFences "ankusa_wal_fences_total" Counter, [], false,
@@ -174,6 +184,8 @@ families! {
         "Delivery attempts, by result.";
     DispatchAttemptDuration "ankusa_dispatch_attempt_duration_seconds" Histogram(Micro), [], false,
         "Duration of a delivery attempt, including reading the hook.";
+    DispatchDeliveryLatency "ankusa_dispatch_delivery_latency_seconds" Histogram(Milli), [], false,
+        "Time from the receipt of a hook to its successful delivery, including retries and replays.";
     DispatchDeadLettered "ankusa_dispatch_dead_lettered_total" Counter, [], false,
         "Deliveries moved to the dead-letter queue.";
     DispatchBreakerTransitions "ankusa_dispatch_breaker_transitions_total" Counter, [], false,
@@ -188,6 +200,10 @@ families! {
         "Deliveries that wait for a paused sink.";
     SinkDeliveries "ankusa_sink_deliveries_total" Counter, [SourceSinks, Words("result", DeliveryResult::WORDS)], false,
         "Delivery attempts to the sink, by result.";
+    SinkAttemptTime "ankusa_sink_attempt_seconds_total" Counter, [SourceSinks], false,
+        "Total duration of the attempts that ankusa_sink_deliveries_total counts.";
+    SinkDeliveryLatency "ankusa_sink_delivery_latency_seconds_total" Counter, [SourceSinks], false,
+        "Total time from receipt to delivery, for the successful attempts that ankusa_sink_deliveries_total counts.";
     SinkDeadLettered "ankusa_sink_dead_lettered_total" Counter, [SourceSinks], false,
         "Deliveries of the sink that were moved to the dead-letter queue.";
     SinkDeadLetters "ankusa_sink_dead_letters" GaugeSum(Whole), [SourceSinks], false,
@@ -314,8 +330,14 @@ families! {
         "Requests waiting on the core.";
     CoreStalls "ankusa_core_reactor_stalls_total" CounterPerCore, [], false,
         "Stalls of the core's event loop.";
+    CoreStalledTime "ankusa_core_stalled_seconds_total" CounterPerCore, [], false,
+        "Time by which stalls have delayed the core's event loop. Delays of up to 50 ms are not counted.";
     CoreBusy "ankusa_core_busy_ratio" GaugePerCore(Milli), [], false,
-        "Fraction of time that the core was busy.";
+        "Fraction of the last 100 ms in which the core was busy.";
+    CoreBusyTime "ankusa_core_busy_seconds_total" CounterPerCore, [], false,
+        "Time in which the core was not waiting for work.";
+    CoreHooks "ankusa_core_hooks_total" CounterPerCore, [], false,
+        "Hooks that the core has received and committed.";
     CoreConnections "ankusa_core_connections" GaugePerCore(Whole), [], false,
         "Open ingest connections of the core.";
 

@@ -47,7 +47,7 @@ pub use stalls::StallMeter;
 pub use words::{
     BackfillFault, BackupResult, DeliveryResult, FilterResult, FleetClaimResult, Half,
     IngestOutcome, IntakeClass, IntakeRefusal, LimitScope, PaceLimit, PublishOutcome, RefusalCause,
-    RefusedReason, ReplayResult, ReplyResult, SourceRefusal, UnservedReason,
+    RefusedReason, ReplayResult, ReplyResult, SourceRefusal, UnservedReason, WaitStage,
 };
 
 /// Cells per 128 bytes. That is two cache lines, because the CPU fetches adjacent lines in pairs.
@@ -335,10 +335,24 @@ impl CoreMetrics {
         self.add_at(Metric::DispatchDeliveries, label, 1);
     }
 
-    /// Counts a delivery attempt by source and sink.
-    pub fn sink_delivery(&self, sink: SourceSinkLabel, result: DeliveryResult) {
+    /// Records the result and the duration of a delivery attempt, by source and sink.
+    pub fn sink_attempt(&self, sink: SourceSinkLabel, result: DeliveryResult, took_us: u64) {
         let label = sink.0 as usize * DeliveryResult::WORDS.len() + result as usize;
         self.add_at(Metric::SinkDeliveries, label, 1);
+        self.add_at(Metric::SinkAttemptTime, sink.0 as usize, took_us);
+        self.observe(Metric::DispatchAttemptDuration, took_us);
+    }
+
+    /// Records the time from the receipt of a hook to its delivery, for the node and for the sink.
+    pub fn delivery_latency(&self, sink: SourceSinkLabel, latency_ms: u64) {
+        let latency_us = latency_ms.saturating_mul(1000);
+        self.add_at(Metric::SinkDeliveryLatency, sink.0 as usize, latency_us);
+        self.observe(Metric::DispatchDeliveryLatency, latency_ms);
+    }
+
+    /// Records one stage of a hook's wait for its acknowledgement.
+    pub fn ingest_wait(&self, stage: WaitStage, us: u64) {
+        self.observe_at(Metric::IngestWait, stage as usize, us);
     }
 
     /// Counts a new dead letter, for the node and for its sink.

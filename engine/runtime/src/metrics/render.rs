@@ -100,10 +100,7 @@ fn write_series(
         match family.kind {
             Kind::Counter => {
                 let sum = merged(registry, cell, u64::wrapping_add);
-                // A counter of time holds microseconds.
-                let is_time = family.name.ends_with("_seconds_total");
-                let scale = if is_time { Scale::Micro } else { Scale::Whole };
-                write_sample(out, family.name, "", &labels, sum, scale)?;
+                write_sample(out, family.name, "", &labels, sum, family.counter_scale())?;
             }
             Kind::GaugeSum(scale) => {
                 let sum = merged(registry, cell, u64::wrapping_add);
@@ -114,7 +111,9 @@ fn write_series(
                 write_sample(out, family.name, "", &labels, max, scale)?;
             }
             Kind::GaugePerCore(scale) => write_per_core(registry, family, cell, scale, out)?,
-            Kind::CounterPerCore => write_per_core(registry, family, cell, Scale::Whole, out)?,
+            Kind::CounterPerCore => {
+                write_per_core(registry, family, cell, family.counter_scale(), out)?
+            }
             Kind::Histogram(scale) => write_histogram(registry, family, cell, &labels, scale, out)?,
         }
     }

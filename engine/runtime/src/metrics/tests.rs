@@ -305,8 +305,9 @@ fn gap_longer_than_the_tolerance_is_a_stall_and_the_first_beat_is_none() {
     let beats = [
         7_000_000, 7_150_000, 7_300_001, 7_300_001, 7_000_000, 7_500_000,
     ];
-    let stalls: Vec<bool> = beats.iter().map(|us| meter.beat(*us)).collect();
-    assert_eq!(stalls, [false, false, true, false, false, true]);
+    let stalls = beats.map(|us| meter.beat(us));
+    let expected = [None, None, Some(50_001), None, None, Some(400_000)];
+    assert_eq!(stalls, expected);
 }
 
 #[test]
@@ -347,4 +348,39 @@ fn dashboard_and_alert_rules_name_families_that_exist() {
         }
     }
     assert!(asked > 20);
+}
+
+#[test]
+fn times_of_a_sink_and_a_core_are_rendered_in_seconds() {
+    let registry = registry(false);
+    let sink = registry.source_sink(&crate::names::SinkId::owned("default", "payments", "app"));
+    let core = registry.core(1).unwrap();
+    core.sink_attempt(sink, DeliveryResult::Retry, 1_500_000);
+    core.sink_attempt(sink, DeliveryResult::Delivered, 250);
+    core.delivery_latency(sink, 2_500);
+    core.add(Metric::CoreBusyTime, 750_000);
+    core.inc(Metric::CoreHooks);
+    let text = registry.render();
+    let of_sink = |name| format!("ankusa_sink_{name}{{source_id=\"payments\",sink=\"app\"}}");
+    for (series, value) in [
+        (of_sink("attempt_seconds_total").as_str(), 1.50025),
+        (&of_sink("delivery_latency_seconds_total"), 2.5),
+        ("ankusa_dispatch_delivery_latency_seconds_sum", 2.5),
+        ("ankusa_dispatch_attempt_duration_seconds_count", 2.0),
+        ("ankusa_core_busy_seconds_total{core=\"0\"}", 0.0),
+        ("ankusa_core_busy_seconds_total{core=\"1\"}", 0.75),
+        ("ankusa_core_hooks_total{core=\"1\"}", 1.0),
+    ] {
+        assert_eq!(sample(&text, series), Some(value), "{series}");
+    }
+}
+
+/// A histogram has almost a hundred series, which is more than all other series of a source and its sink.
+#[test]
+fn no_histogram_is_divided_by_source_or_sink() {
+    let families = Metric::ALL.iter().map(|metric| metric.family());
+    for family in families.filter(|family| matches!(family.kind, Kind::Histogram(_))) {
+        let is_fixed = |label: &LabelSet| matches!(label, LabelSet::Words(..));
+        assert!(family.labels.iter().all(is_fixed), "{}", family.name);
+    }
 }

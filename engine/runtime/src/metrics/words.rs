@@ -45,6 +45,10 @@ words! {
     }
 }
 words! {
+    /// A part of the time for which a hook waits for its acknowledgement.
+    WaitStage { Disk = "disk", IntakeLog = "intake_log", Other = "other" }
+}
+words! {
     /// The limit that rejected a request with 429.
     LimitScope {
         Ip = "ip", Source = "source", Tenant = "tenant", Node = "node", Backlog = "backlog",

@@ -43,6 +43,7 @@ use crate::ingest::limits::Limited;
 use crate::ingest::sources::Source;
 use crate::ingest::tags::Tags;
 use crate::ingest::urls::UrlCheck;
+use crate::ingest::waits::Moments;
 
 /// A request that is to be stored as a hook, or one element of a request that `split` has divided.
 pub(in crate::ingest) struct NewHook {
@@ -148,6 +149,8 @@ impl NewHook {
 pub(super) struct Submitted {
     pub(super) item: Rc<IngestItem>,
     pub(super) decision: Option<Decision>,
+    /// When the complete request was received.
+    pub(super) started_us: u64,
     pub(super) queued_us: u64,
     /// Without a WAL, the hook counts against its tenant's quota until the request ends.
     pub(super) _reservation: Option<Lease>,
@@ -257,6 +260,7 @@ impl<D: Disk> Ingest<D> {
         Ok(Submitted {
             item,
             decision,
+            started_us: hook.started_us,
             queued_us,
             _reservation: queued?,
         })
@@ -305,7 +309,9 @@ impl<D: Disk> Ingest<D> {
             claims: Rc::clone(&self.claims),
             log: self.commit.log().cloned(),
             host: Rc::clone(&self.host),
+            durable_us: Cell::new(None),
             verdict: Cell::new(None),
+            decided_us: Cell::new(0),
             seq: Cell::new(Seq(0)),
             is_carried_in_log: Cell::new(false),
             waker: RefCell::new(None),
@@ -315,9 +321,22 @@ impl<D: Disk> Ingest<D> {
     /// Waits for the commit. If it succeeds, records the hook in the metrics, the report's counts and the history.
     pub(super) async fn await_commit(&self, submitted: Submitted) -> Result<HookId, NotStored> {
         let (item, decision) = (&submitted.item, &submitted.decision);
-        match item.verdict().await {
+        let verdict = item.verdict().await;
+        let resumed_us = self.host.mono_us();
+        // No sender waits for a hook from quarantine, and without a WAL there are no such stages.
+        if !item.is_from_quarantine && self.commit.wal().is_some() {
+            let moments = Moments {
+                received_us: submitted.started_us,
+                queued_us: submitted.queued_us,
+                durable_us: item.durable_us.get(),
+                decided_us: item.decided_us.get(),
+                resumed_us,
+            };
+            self.observer.waited(moments.waits());
+        }
+        match verdict {
             Verdict::Committed => {
-                let micros = self.host.mono_us().saturating_sub(submitted.queued_us);
+                let micros = resumed_us.saturating_sub(submitted.queued_us);
                 self.observer.committed(micros);
                 self.count_acknowledged(item);
                 if let Some((decision, log)) =

@@ -48,6 +48,7 @@ use super::quarantine::Quarantine;
 use super::routes::RouteLog;
 use super::sources::{Source, SourceTable};
 use super::traffic::Traffic;
+use super::waits::Waits;
 use crate::ingest::verify::Reason;
 
 pub use refusal::startup::{StartupIngest, StartupRefusals};
@@ -67,6 +68,8 @@ pub trait Observer {
     fn ended(&self, source_index: usize, outcome: Outcome, micros: u64);
     /// A hook was committed, `micros` after it was queued.
     fn committed(&self, micros: u64);
+    /// The commit of a hook had a result, which may be a failure, after these waits.
+    fn waited(&self, waits: Waits);
     /// A verification failed.
     fn verify_failed(&self, source_index: usize, reason: Reason);
     /// A request came from outside `allow_from`.

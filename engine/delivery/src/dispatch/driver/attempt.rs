@@ -41,6 +41,12 @@ const UNREADABLE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a hook that could not be read is tried again.
 const UNREADABLE_AGAIN_MS: u64 = 30_000;
 
+/// When an attempt began, and when its hook was received.
+struct Began {
+    at_us: u64,
+    received_ms: Option<u64>,
+}
+
 /// How and when an attempt ended.
 pub(super) struct Ended {
     pub(super) outcome: AttemptOutcome,
@@ -120,7 +126,11 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             self.note_unsent(start, hook, outcome, report);
             return self.ended_now(outcome);
         }
-        self.count_and_record(start, &plan, subject, outcome, began_us, report)
+        let began = Began {
+            at_us: began_us,
+            received_ms: hook.map(|hook| hook.received_at_ms),
+        };
+        self.count_and_record(start, &plan, subject, outcome, began, report)
     }
 
     fn ended_now(&self, outcome: AttemptOutcome) -> Ended {
@@ -204,7 +214,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         plan: &Plan,
         subject: Option<Subject<'_>>,
         outcome: AttemptOutcome,
-        began_us: u64,
+        began: Began,
         report: &mut Report,
     ) -> Ended {
         let ended_us = self.host.mono_us();
@@ -213,18 +223,17 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             mono_ms: ended_us / 1_000,
         };
         let result = outcome.metric_result();
-        let label = self.label(start.sink);
         self.metrics.delivery(plan.label, result);
-        self.metrics.sink_delivery(label, result);
         if report.is_skipped {
-            self.metrics.row_skipped(label);
+            self.metrics.row_skipped(self.label(start.sink));
         }
         let made = MadeAttempt {
             sink: start.sink,
             number: start.attempt,
             outcome,
+            received_ms: began.received_ms,
             ended_ms: at.wall_ms,
-            took_us: ended_us.saturating_sub(began_us),
+            took_us: ended_us.saturating_sub(began.at_us),
         };
         self.record(&made, subject, report);
         Ended { outcome, at }

@@ -442,7 +442,6 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         if let Some(plan) = self.plans.borrow().plan(sink) {
             self.metrics.delivery(plan.label, result);
         }
-        self.metrics.sink_delivery(self.label(sink), result);
 
         let hook = self
             .backlog
@@ -458,6 +457,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             sink,
             number: attempt.number,
             outcome,
+            received_ms: self.backlog.received_ms(row),
             ended_ms: self.host.wall_ms(),
             took_us: took_ms * 1000,
         };

@@ -6,7 +6,6 @@
 
 use std::cell::RefCell;
 
-use ankusa_runtime::metrics::Metric;
 use ankusa_wal::{HookId, Seq, SinkNo};
 
 use super::plan::{Parsed, Report};
@@ -33,6 +32,8 @@ pub(super) struct MadeAttempt {
     /// Which attempt of its row it was, from 1.
     pub(super) number: u32,
     pub(super) outcome: AttemptOutcome,
+    /// When the hook was received, on the wall clock. `None` if the hook can no longer be read.
+    pub(super) received_ms: Option<u64>,
     /// On the wall clock.
     pub(super) ended_ms: u64,
     pub(super) took_us: u64,
@@ -105,7 +106,11 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         if let Some(cause) = failure.filter(|_| !report.is_unsigned_test) {
             self.note_failure(made.sink, cause, error, report.excerpt());
         }
-        self.metrics
-            .observe(Metric::DispatchAttemptDuration, made.took_us);
+        let (label, result) = (self.label(made.sink), made.outcome.metric_result());
+        self.metrics.sink_attempt(label, result, made.took_us);
+        if let (AttemptOutcome::Delivered, Some(received_ms)) = (made.outcome, made.received_ms) {
+            let latency_ms = made.ended_ms.saturating_sub(received_ms);
+            self.metrics.delivery_latency(label, latency_ms);
+        }
     }
 }

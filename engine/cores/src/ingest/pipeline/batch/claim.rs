@@ -419,6 +419,7 @@ impl<D: Disk> Ingest<D> {
         Ok(Submitted {
             item,
             decision: candidate.prepared.decision,
+            started_us: candidate.hook.started_us,
             queued_us,
             _reservation: reservation,
         })

@@ -232,6 +232,9 @@ BUSY = Lane([
 SOAK = Lane([Part("soak", LONG, "full_soak")])
 
 LAST = Lane([
+    Part("stalls", SECOND, f'as_root env "PATH=$PATH" python3 -B drills/stalls/run.py {BINARY}',
+         needs=f"{DISKS} kafka prometheus", permits=[Permit.MOUNTS, Permit.DEVICES, Permit.PTRACE], stops_brokers=True,
+         paths="drills/stalls/|docs/(operate/troubleshooting|ops/dashboard)|engine/(runtime/src/metrics/|cores/src/ingest/waits)"),
     Part("instructions", LONG, "count_instructions", needs="valgrind nginx", permits=[Permit.PTRACE]),
     Part("strangers, long", LONG, "cargo build --release --locked && strangers", needs=f"{DISKS} httpcore h2", permits=[Permit.IO_URING, *SMALL_HOST]),
     Part("strangers, long, epoll", LONG, "cargo build --release --locked && strangers", needs=f"{DISKS} httpcore h2", permits=SMALL_HOST, on_epoll=True),

@@ -14,6 +14,24 @@ pub enum SyncMode {
     Dsync,
 }
 
+impl SyncMode {
+    /// Every mode.
+    pub const ALL: [SyncMode; 2] = [SyncMode::Fdatasync, SyncMode::Dsync];
+
+    /// Its name as a value of `wal.sync`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            SyncMode::Fdatasync => "fdatasync",
+            SyncMode::Dsync => "dsync",
+        }
+    }
+
+    /// The mode with this [`SyncMode::name`].
+    pub fn named(name: &str) -> Option<SyncMode> {
+        SyncMode::ALL.into_iter().find(|mode| mode.name() == name)
+    }
+}
+
 /// The settings of one shard's store.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {

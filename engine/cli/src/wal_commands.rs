@@ -325,7 +325,7 @@ fn bench(
     let whole = Duration::from_secs(seconds) / defaults.rounds;
     let cache = WriteCache::of(dir).map_err(|error| ToolError::Disk(dir.to_path_buf(), error))?;
     let config = BenchConfig {
-        default_sync: cache.default_sync(),
+        default_sync: cache.sync_mode(None),
         cell: whole / u32::try_from(cells).unwrap_or(u32::MAX),
         ..defaults
     };

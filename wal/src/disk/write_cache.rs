@@ -1,6 +1,7 @@
 //! The write cache of the disk under a directory, and whether a failed flush of it is reported.
 //!
-//! [`WriteCache::of`] blocks; it runs at startup and in `doctor`.
+//! [`WriteCache::sync_mode`] chooses the sync mode for the node, its commands, the benchmarks and the drills. The
+//! functions that inspect a path block.
 
 use std::fs;
 use std::io;
@@ -30,18 +31,28 @@ pub enum WriteCache {
 impl WriteCache {
     /// The cache of the device that holds `dir`.
     pub fn of(dir: &Path) -> io::Result<WriteCache> {
-        let dev = dir.metadata()?.dev();
-        let device = format!("/sys/dev/block/{}:{}", libc::major(dev), libc::minor(dev));
-        Ok(WriteCache::from_sysfs(Path::new(&device)))
+        Ok(WriteCache::of_number(dir.metadata()?.dev()))
     }
 
-    /// The safest way to sync on this device. A FUA write does not pass through the cache, so the failed flush of
-    /// another program cannot discard it.
-    pub fn default_sync(self) -> SyncMode {
-        match self {
+    /// The cache under a directory that may not exist yet. It is then that of its nearest parent.
+    pub fn of_nearest(dir: &Path) -> WriteCache {
+        let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.into());
+        let found = dir.ancestors().find_map(|path| WriteCache::of(path).ok());
+        found.unwrap_or(WriteCache::Unknown)
+    }
+
+    /// The mode of a store on this device: `setting` if there is one, and otherwise the safest. A FUA write does not
+    /// pass through the cache, so the failed flush of another program cannot discard it.
+    pub fn sync_mode(self, setting: Option<SyncMode>) -> SyncMode {
+        setting.unwrap_or(match self {
             WriteCache::WriteBack { has_fua: true } => SyncMode::Dsync,
             _ => SyncMode::Fdatasync,
-        }
+        })
+    }
+
+    fn of_number(dev: u64) -> WriteCache {
+        let device = format!("/sys/dev/block/{}:{}", libc::major(dev), libc::minor(dev));
+        WriteCache::from_sysfs(Path::new(&device))
     }
 
     fn from_sysfs(device: &Path) -> WriteCache {

@@ -310,19 +310,12 @@ pub fn recommend(cells: &[BenchCell], default_sync: SyncMode) -> (SyncMode, usiz
     }
 }
 
-fn sync_name(sync: SyncMode) -> &'static str {
-    match sync {
-        SyncMode::Fdatasync => "fdatasync",
-        SyncMode::Dsync => "dsync",
-    }
-}
-
 impl BenchReport {
     /// The report as JSON.
     pub fn to_json(&self) -> Value {
         let cell = |c: &BenchCell| {
             json!({
-                "sync": sync_name(c.sync),
+                "sync": c.sync.name(),
                 "bytes": c.bytes,
                 "inflight": c.inflight,
                 "per_second": c.per_second,
@@ -336,7 +329,7 @@ impl BenchReport {
             "idle_percent": self.idle_percent,
             "cells": self.cells.iter().map(cell).collect::<Vec<_>>(),
             "recommended": {
-                "wal.sync": sync_name(self.sync),
+                "wal.sync": self.sync.name(),
                 "wal.groups_inflight": self.groups_inflight,
             },
         })
@@ -367,7 +360,7 @@ impl fmt::Display for BenchReport {
                 f,
                 "{:>6}  {:<9} {:>10} {:>10.0} {:>8.1} {:>8} {:>8}",
                 c.bytes >> 10,
-                sync_name(c.sync),
+                c.sync.name(),
                 c.inflight,
                 c.per_second,
                 c.per_second * c.bytes as f64 / f64::from(1 << 20),
@@ -378,7 +371,7 @@ impl fmt::Display for BenchReport {
         write!(
             f,
             "recommended: wal.sync: {}, wal.groups_inflight: {}",
-            sync_name(self.sync),
+            self.sync.name(),
             self.groups_inflight
         )
     }

@@ -175,10 +175,7 @@ impl WalConfig {
                 _ => WalType::Disk,
             },
             segment_bytes: r.int("segment_bytes"),
-            sync: match r.text("sync").as_str() {
-                "dsync" => SyncMode::Dsync,
-                _ => SyncMode::Fdatasync,
-            },
+            sync: SyncMode::named(&r.text("sync")).unwrap_or_default(),
             groups_inflight: r.small("groups_inflight"),
             group_max_bytes: r.int("group_max_bytes"),
             group_max_records: r.int("group_max_records"),

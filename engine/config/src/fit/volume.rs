@@ -33,12 +33,6 @@ pub fn free_bytes(dir: &Path) -> Option<u64> {
     (space.f_blocks > 0).then(|| space.f_bavail.saturating_mul(space.f_frsize))
 }
 
-/// The write cache under a directory that may not exist yet. Blocking.
-fn write_cache(dir: &Path) -> Option<WriteCache> {
-    let dir = std::path::absolute(dir).ok()?;
-    dir.ancestors().find_map(|path| WriteCache::of(path).ok())
-}
-
 impl Volume {
     /// Blocking.
     pub fn inspect(data_dir: &Path) -> Option<Volume> {
@@ -76,14 +70,12 @@ impl Config {
         if let Some(volume) = Volume::inspect(&self.node.data_dir) {
             self.fit_segments(volume);
         }
-        if let Some(cache) = write_cache(&self.node.data_dir) {
-            self.fit_sync(cache);
-        }
+        self.fit_sync(WriteCache::of_nearest(&self.node.data_dir));
     }
 
     pub(super) fn fit_sync(&mut self, cache: WriteCache) {
         self.runtime.fit.write_cache = Some(cache);
-        if self.is_unset("wal.sync") && cache.default_sync() == SyncMode::Dsync {
+        if self.is_unset("wal.sync") && cache.sync_mode(None) == SyncMode::Dsync {
             self.wal.sync = SyncMode::Dsync;
             self.set_effective("wal.sync", "dsync");
         }

@@ -29,6 +29,8 @@ responses! {
         pub mode: Reported<Mode>,
         /// `io_uring` or `epoll`.
         pub io_backend: String,
+        /// How the WAL is made durable: `fdatasync` or `dsync`. Null if `wal.type` is `none`.
+        pub wal_sync: Option<String>,
         /// Set if the node does not run the production build.
         pub build_notice: Option<String>,
         /// The clock of the node that answers, in milliseconds since 1970.

@@ -150,7 +150,8 @@ pub(super) fn print(
     out: &mut impl Write,
 ) -> io::Result<Exit> {
     match ankusa_config::load(file, env) {
-        Ok(loaded) => {
+        Ok(mut loaded) => {
+            loaded.config.fit_sync_mode();
             if json {
                 writeln!(out, "{:#}", loaded.config.to_json())
             } else {

@@ -25,7 +25,7 @@ pub struct Entry {
     pub value: Value,
     /// Where the value came from.
     pub place: Place,
-    /// A description of the default, if the value is null because it is known only at run time.
+    /// A description of a default that is known only at run time. The value is null until then.
     pub note: Option<&'static str>,
     /// Whether a reload applies a change to the key.
     pub live: bool,

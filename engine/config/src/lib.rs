@@ -169,7 +169,9 @@ impl Config {
 
     /// The changed keys, divided into those that a reload applies and those that need a restart.
     pub fn diff(old: &Config, new: &Config) -> Diff {
-        effective::diff(&old.effective, &new.effective)
+        let mut diff = effective::diff(&old.effective, &new.effective);
+        old.compare_sync(new, &mut diff);
+        diff
     }
 }
 

@@ -41,7 +41,7 @@ impl Config {
     }
 
     /// The effective configuration as YAML, with each value's origin in a comment. An unset key is commented
-    /// out.
+    /// out. So is a default that was chosen for this host, because the output may become the file of another.
     pub fn to_yaml(&self) -> String {
         let mut out = match &self.origin {
             Origin::Tryout => "# try-out: no configuration file\n".to_string(),
@@ -74,6 +74,9 @@ impl Config {
             let _ = match (&entry.value, entry.note) {
                 (Value::Null, Some(note)) => writeln!(out, "{dash}# {name}: # {from}: {note}"),
                 (Value::Null, None) => writeln!(out, "{dash}# {name}: # not set"),
+                (value, Some(note)) if entry.place == Place::Default => {
+                    writeln!(out, "{dash}# {name}: {value} # {from}: {note}")
+                }
                 (value, _) => writeln!(out, "{dash}{name}: {value} # {from}"),
             };
             last = parts;

@@ -29,8 +29,9 @@ pub(super) fn fit_to_host(config: &mut Config) {
     if let Some(raised) = config.raised_defaults() {
         tracing::info!("defaults raised for on_intake_down: keep: {raised}");
     }
-    if config.has_wal() && config.wal.sync == ankusa_wal::SyncMode::Dsync {
-        tracing::info!("the WAL is written with wal.sync: dsync");
+    if config.has_wal() {
+        let mode = config.wal.sync.name();
+        tracing::info!("the WAL is written with wal.sync: {mode}");
     }
     // Those that do not depend on the host have a note.
     for (source, text) in config

@@ -105,8 +105,8 @@ totals! {
     }
     Pace { sum: per_second arrivals_per_second concurrency_limit, known_sum: rate_limit, some: limited_by growing_because, known_max: drain_ms }
     Status {
-        first: instance version tenants mode io_backend build_notice now started_at ready promise at_risk refusals ack_latency store
-            intake backup history has_archive tenants_at_quota archive_error restart_needed
+        first: instance version tenants mode io_backend wal_sync build_notice now started_at ready promise at_risk refusals ack_latency
+            store intake backup history has_archive tenants_at_quota archive_error restart_needed
             replacement_unsafe sinks problems problems_total,
         nested: counters queue, extend: blocked_replays restored_replays, sum: sinks_total, all: healthy node_healthy,
     }

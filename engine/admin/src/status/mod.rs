@@ -207,6 +207,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         tenants: who.tenants.clone(),
         mode: mode.into(),
         io_backend: admin.services.backend.name().into(),
+        wal_sync: config.has_wal().then(|| config.wal.sync.name().into()),
         build_notice: ankusa_runtime::build::notice().map(Into::into),
         now: now_ms,
         started_at: admin.started_at_ms,

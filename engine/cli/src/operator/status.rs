@@ -259,7 +259,7 @@ fn summary(status: &Status, nodes: &[NodeStatus]) -> String {
         ),
         ("Guarantee", text(&status.promise)),
         ("At risk", text(&status.at_risk)),
-        ("I/O", text(&status.io_backend)),
+        ("I/O", io_settings(status)),
         ("Build", text(status.build_notice.as_ref())),
         ("Store", text(status.store.as_ref().map(store))),
         ("Intake log", text(status.intake.as_ref().map(intake))),
@@ -282,6 +282,14 @@ fn health(health: (bool, bool)) -> &'static str {
         (true, _) => "healthy",
         (false, true) => "running",
         (false, _) => "UNHEALTHY",
+    }
+}
+
+fn io_settings(status: &Status) -> String {
+    let backend = text(&status.io_backend);
+    match &status.wal_sync {
+        Some(mode) => format!("{backend}, wal.sync {}", text(mode)),
+        None => backend,
     }
 }
 

@@ -5,6 +5,7 @@
 mod bodies;
 pub(crate) mod many_cores;
 pub(crate) mod memory;
+mod sync;
 #[cfg(test)]
 mod tests;
 pub(crate) mod volume;
@@ -12,8 +13,6 @@ pub(crate) mod volume;
 pub use many_cores::FEW_CORES;
 pub use memory::{FILE_TRANSFER_BYTES, HOOK_BYTES, SINK_BYTES};
 pub use volume::{Volume, free_bytes};
-
-use ankusa_wal::disk::WriteCache;
 
 use super::rules::ENVELOPE_BYTES;
 use super::{Config, Cores, Place, cpus};
@@ -27,7 +26,7 @@ pub(super) struct Fit {
     memory: Option<MemoryLimit>,
     lowered: Vec<(Setting, u64)>,
     raised: Vec<(Setting, u64)>,
-    write_cache: Option<WriteCache>,
+    disk: Option<sync::DataDisk>,
 }
 
 /// A key whose default depends on the host.
@@ -87,8 +86,8 @@ impl Config {
         for (setting, value) in &fit.raised {
             self.raise_default(*setting, *value);
         }
-        if let Some(cache) = fit.write_cache {
-            self.fit_sync(cache);
+        if let Some(disk) = fit.disk {
+            self.fit_sync(disk);
         }
         self.runtime.fit = fit.clone();
         self.show_preset_bodies();

@@ -1,3 +1,7 @@
+use ankusa_wal::SyncMode::{Dsync, Fdatasync};
+use ankusa_wal::disk::WriteCache;
+
+use super::sync::DataDisk;
 use super::volume::Volume;
 use super::*;
 
@@ -105,10 +109,20 @@ fn only_a_node_with_enough_memory_makes_requests_in_parallel() {
     }
 }
 
+const FUA: WriteCache = WriteCache::WriteBack { has_fua: true };
+const NO_FUA: WriteCache = WriteCache::WriteBack { has_fua: false };
+
+fn on_disk(mut config: Config, cache: WriteCache) -> Config {
+    config.fit_sync(DataDisk {
+        cache,
+        has_data_dir: true,
+    });
+    config
+}
+
 #[test]
 fn a_disk_with_a_volatile_cache_and_fua_gets_dsync_unless_the_mode_is_set() {
-    use ankusa_wal::SyncMode::{Dsync, Fdatasync};
-    let [no_fua, fua] = [false, true].map(|has_fua| WriteCache::WriteBack { has_fua });
+    let [no_fua, fua] = [NO_FUA, FUA];
     for (settings, cache, expected, shown) in [
         ("", fua, Dsync, "dsync"),
         ("", no_fua, Fdatasync, "fdatasync"),
@@ -117,8 +131,7 @@ fn a_disk_with_a_volatile_cache_and_fua_gets_dsync_unless_the_mode_is_set() {
         ("wal: { sync: fdatasync }", fua, Fdatasync, "fdatasync"),
         ("wal: { sync: dsync }", no_fua, Dsync, "dsync"),
     ] {
-        let mut started = two_cores(settings);
-        started.fit_sync(cache);
+        let started = on_disk(two_cores(settings), cache);
         let mut reloaded = two_cores(settings);
         reloaded.inherit_fit(&started);
         for config in [started, reloaded] {
@@ -129,5 +142,43 @@ fn a_disk_with_a_volatile_cache_and_fua_gets_dsync_unless_the_mode_is_set() {
                 "{settings}"
             );
         }
+    }
+}
+
+#[test]
+fn a_printed_configuration_takes_only_a_sync_mode_that_was_set_to_another_disk() {
+    for (settings, here, line, there, expected) in [
+        ("", FUA, "# sync: \"dsync\" # default", NO_FUA, Fdatasync),
+        ("", NO_FUA, "# sync: \"fdatasync\" # default", FUA, Dsync),
+        (
+            "wal: { sync: fdatasync }",
+            NO_FUA,
+            "sync: \"fdatasync\"",
+            FUA,
+            Fdatasync,
+        ),
+    ] {
+        let printed = on_disk(two_cores(settings), here).to_yaml();
+        assert!(printed.contains(&format!("\n  {line}")), "{printed}");
+        let copy = crate::testing::for_test(&printed);
+        assert_eq!(on_disk(copy, there).wal.sync, expected, "{line}");
+    }
+}
+
+#[test]
+fn a_change_of_the_sync_key_needs_a_restart_only_if_it_changes_the_mode() {
+    let (dsync, fdatasync) = ("wal: { sync: dsync }", "wal: { sync: fdatasync }");
+    for (cache, before, after, needs_restart) in [
+        (FUA, "", "", false),
+        (FUA, "", dsync, false),
+        (FUA, dsync, "", false),
+        (FUA, "", fdatasync, true),
+        (FUA, fdatasync, "", true),
+        (NO_FUA, fdatasync, "", false),
+        (NO_FUA, "", dsync, true),
+    ] {
+        let diff = Config::diff(&on_disk(two_cores(before), cache), &two_cores(after));
+        let expected = Vec::from_iter(needs_restart.then_some("wal.sync"));
+        assert_eq!(diff.restart, expected, "{cache:?}: {before:?} to {after:?}");
     }
 }

@@ -1,12 +1,11 @@
-//! Chooses the segment size and the sync mode for the data volume. The size is not stored: the segment files show it.
+//! Chooses the segment size for the data volume. The size is not stored: the segment files show it.
 
 use std::fs;
 use std::path::Path;
 
 use ankusa_limits::budget::RESERVE_SEGMENTS;
+use ankusa_wal::ShardId;
 use ankusa_wal::data_dir::shard_dir;
-use ankusa_wal::disk::WriteCache;
-use ankusa_wal::{ShardId, SyncMode};
 
 use super::{MIB, Setting};
 use crate::Config;
@@ -64,20 +63,12 @@ impl Volume {
 impl Config {
     /// Lowers the default of `wal.segment_bytes` if the data volume is small, and chooses that of `wal.sync`. Blocking.
     pub fn fit_data_volume(&mut self) {
+        self.fit_sync_mode();
         if !self.has_wal() {
             return;
         }
         if let Some(volume) = Volume::inspect(&self.node.data_dir) {
             self.fit_segments(volume);
-        }
-        self.fit_sync(WriteCache::of_nearest(&self.node.data_dir));
-    }
-
-    pub(super) fn fit_sync(&mut self, cache: WriteCache) {
-        self.runtime.fit.write_cache = Some(cache);
-        if self.is_unset("wal.sync") && cache.sync_mode(None) == SyncMode::Dsync {
-            self.wal.sync = SyncMode::Dsync;
-            self.set_effective("wal.sync", "dsync");
         }
     }
 

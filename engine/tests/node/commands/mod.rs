@@ -13,6 +13,7 @@ mod searches;
 mod send;
 mod source_edits;
 mod sources;
+mod sync_mode;
 pub(crate) mod tenants;
 mod tryout;
 

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::recommend::{Disturbance, Settings, recommend};
 use super::{OfflineError, io_error};
 use crate::config::SyncMode;
 use crate::disk::{Disk, IO_BYTES_MAX};
@@ -68,6 +69,8 @@ pub struct BenchCell {
     pub p99_us: u64,
     /// Writes measured.
     pub writes: usize,
+    /// The median latency of each round, in microseconds.
+    pub round_p50_us: Vec<u64>,
 }
 
 /// The measurements and the recommended settings.
@@ -75,12 +78,11 @@ pub struct BenchCell {
 pub struct BenchReport {
     /// The results for every combination.
     pub cells: Vec<BenchCell>,
-    /// The recommended value of `wal.sync`.
-    pub sync: SyncMode,
-    /// The recommended value of `wal.groups_inflight`.
-    pub groups_inflight: usize,
-    /// The percentage of CPU time that was idle during the run. Below about 40, the results reflect the
-    /// machine's other load more than the disk.
+    /// The default sync mode on this device.
+    pub default_sync: SyncMode,
+    /// The recommended settings, or why there are none.
+    pub recommended: Result<Settings, Disturbance>,
+    /// The percentage of CPU time that was idle during the run.
     pub idle_percent: Option<u64>,
 }
 
@@ -96,16 +98,15 @@ pub async fn device_bench<D: Disk>(
     let after = cpu_times();
     let _ = disk.remove(FILE).await;
     let cells = result?;
-    let (sync, groups_inflight) = recommend(&cells, config.default_sync);
     let idle_percent = before
         .zip(after)
         .and_then(|((idle_0, all_0), (idle_1, all_1))| {
             (idle_1.saturating_sub(idle_0) * 100).checked_div(all_1.saturating_sub(all_0))
         });
     Ok(BenchReport {
+        recommended: recommend(&cells, config.default_sync, idle_percent),
         cells,
-        sync,
-        groups_inflight,
+        default_sync: config.default_sync,
         idle_percent,
     })
 }
@@ -143,11 +144,11 @@ async fn measure_all<D: Disk>(
             shapes.push((SyncMode::Dsync, bytes, inflight));
         }
     }
-    let mut samples: Vec<(Vec<u64>, Duration)> = vec![Default::default(); shapes.len()];
+    let mut samples: Vec<Samples> = vec![Samples::default(); shapes.len()];
     let total = shapes.len() as u64 * u64::from(config.rounds);
     let mut done = 0;
     for _ in 0..config.rounds {
-        for (&(sync, bytes, inflight), (times, spent)) in shapes.iter().zip(&mut samples) {
+        for (&(sync, bytes, inflight), samples) in shapes.iter().zip(&mut samples) {
             let file = if sync == SyncMode::Dsync {
                 &synced
             } else {
@@ -155,8 +156,7 @@ async fn measure_all<D: Disk>(
             };
             let start = Instant::now();
             let round = cell(disk, file, sync, bytes, inflight, config).await;
-            times.extend(round.map_err(io_error("writing", FILE))?);
-            *spent += start.elapsed();
+            samples.add(round.map_err(io_error("writing", FILE))?, start.elapsed());
             done += 1;
             progress(done, total);
         }
@@ -262,51 +262,40 @@ async fn join<T>(mut futures: Vec<Lane<'_, T>>) -> Vec<T> {
     done.into_iter().flatten().collect()
 }
 
-fn summarize(
-    sync: SyncMode,
-    bytes: usize,
-    inflight: usize,
-    (mut times, spent): (Vec<u64>, Duration),
-) -> BenchCell {
+/// The measurements of one combination.
+#[derive(Clone, Default)]
+struct Samples {
+    times_us: Vec<u64>,
+    round_p50_us: Vec<u64>,
+    spent: Duration,
+}
+
+impl Samples {
+    fn add(&mut self, mut round_us: Vec<u64>, spent: Duration) {
+        round_us.sort_unstable();
+        self.round_p50_us.push(percentile(&round_us, 50));
+        self.times_us.extend(round_us);
+        self.spent += spent;
+    }
+}
+
+fn percentile(sorted: &[u64], percent: usize) -> u64 {
+    let at = sorted.len() * percent / 100;
+    sorted.get(at).copied().unwrap_or(0)
+}
+
+fn summarize(sync: SyncMode, bytes: usize, inflight: usize, samples: Samples) -> BenchCell {
+    let mut times = samples.times_us;
     times.sort_unstable();
-    let at = |q: usize| times.get((times.len() * q / 100).min(times.len().saturating_sub(1)));
     BenchCell {
         sync,
         bytes,
         inflight,
-        per_second: times.len() as f64 / spent.as_secs_f64().max(1e-9),
-        p50_us: at(50).copied().unwrap_or(0),
-        p99_us: at(99).copied().unwrap_or(0),
+        per_second: times.len() as f64 / samples.spent.as_secs_f64().max(1e-9),
+        p50_us: percentile(&times, 50),
+        p99_us: percentile(&times, 99),
         writes: times.len(),
-    }
-}
-
-/// Recommends a sync mode and a number of groups in flight, judged by write sizes up to 64 KiB.
-///
-/// The default (`default_sync`, two in flight) is kept unless another choice is at least 25% faster. In that
-/// case, the choice with the fewest in flight within 10% of the best is taken, because each further group in
-/// flight adds latency. Where `dsync` is the default it is safer, so `fdatasync` is no choice there.
-pub fn recommend(cells: &[BenchCell], default_sync: SyncMode) -> (SyncMode, usize) {
-    let default = (default_sync, 2);
-    const SPEEDUP_MIN: f64 = 1.25;
-    let rate = |choice: (SyncMode, usize)| -> Option<f64> {
-        let rates = cells
-            .iter()
-            .filter(|c| (c.sync, c.inflight) == choice && c.bytes <= 64 << 10);
-        let logs: Vec<f64> = rates.map(|c| c.per_second.max(1e-9).ln()).collect();
-        (!logs.is_empty()).then(|| (logs.iter().sum::<f64>() / logs.len() as f64).exp())
-    };
-    let mut choices: Vec<(SyncMode, usize)> = cells.iter().map(|c| (c.sync, c.inflight)).collect();
-    choices.sort_by_key(|(sync, inflight)| (*inflight, *sync != SyncMode::Fdatasync));
-    choices.dedup();
-    choices.retain(|(sync, _)| [default_sync, SyncMode::Dsync].contains(sync));
-    let best = choices.iter().filter_map(|c| rate(*c)).fold(0.0, f64::max);
-    match rate(default) {
-        Some(of_default) if best < of_default * SPEEDUP_MIN => default,
-        _ => choices
-            .into_iter()
-            .find(|c| rate(*c).is_some_and(|r| r >= best * 0.9))
-            .unwrap_or(default),
+        round_p50_us: samples.round_p50_us,
     }
 }
 
@@ -328,10 +317,12 @@ impl BenchReport {
         json!({
             "idle_percent": self.idle_percent,
             "cells": self.cells.iter().map(cell).collect::<Vec<_>>(),
-            "recommended": {
-                "wal.sync": self.sync.name(),
-                "wal.groups_inflight": self.groups_inflight,
-            },
+            "default_sync": self.default_sync.name(),
+            "recommended": self.recommended.ok().map(|settings| json!({
+                "wal.sync": settings.sync.name(),
+                "wal.groups_inflight": settings.groups_inflight,
+            })),
+            "disturbance": self.recommended.err().map(|why| why.to_string()),
         })
     }
 }
@@ -342,13 +333,6 @@ impl fmt::Display for BenchReport {
             writeln!(
                 f,
                 "warning: this is a debug build; a release build is faster"
-            )?;
-        }
-        if let Some(idle) = self.idle_percent.filter(|idle| *idle < 40) {
-            writeln!(
-                f,
-                "warning: the machine was busy with other work ({idle} % idle); measure again \
-                 when it is idle"
             )?;
         }
         writeln!(
@@ -368,11 +352,19 @@ impl fmt::Display for BenchReport {
                 c.p99_us
             )?;
         }
-        write!(
+        writeln!(
             f,
-            "recommended: wal.sync: {}, wal.groups_inflight: {}",
-            self.sync.name(),
-            self.groups_inflight
-        )
+            "default on this disk: wal.sync: {}",
+            self.default_sync.name()
+        )?;
+        match self.recommended {
+            Ok(settings) => write!(
+                f,
+                "recommended: wal.sync: {}, wal.groups_inflight: {}",
+                settings.sync.name(),
+                settings.groups_inflight
+            ),
+            Err(why) => write!(f, "no recommendation: {why}"),
+        }
     }
 }

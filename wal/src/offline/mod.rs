@@ -26,6 +26,8 @@ pub mod repair;
 
 pub mod bench;
 
+pub mod recommend;
+
 #[cfg(test)]
 mod tests;
 

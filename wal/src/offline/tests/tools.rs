@@ -3,8 +3,8 @@
 use super::log::*;
 use crate::config::SyncMode;
 use crate::disk::glommio::GlommioDisk;
-use crate::offline::bench::{BenchCell, recommend};
 use crate::offline::judge::Expect;
+use crate::offline::recommend::{Disturbance, Settings};
 use crate::offline::{BenchConfig, DumpOptions, device_bench, dump, stat};
 
 #[test]
@@ -83,44 +83,12 @@ fn dump_shows_headers_frames_records_and_damage() {
     assert_eq!(error, "slot slot-9.wal does not exist");
 }
 
-fn cell(sync: SyncMode, inflight: usize, per_second: f64) -> BenchCell {
-    BenchCell {
-        sync,
-        bytes: 4096,
-        inflight,
-        per_second,
-        p50_us: 1,
-        p99_us: 2,
-        writes: 10,
-    }
-}
-
-#[test]
-fn the_default_stays_unless_something_is_clearly_better() {
-    use SyncMode::{Dsync, Fdatasync};
-    let check = |rates: [f64; 4], default, want: (SyncMode, usize)| {
-        let shapes = [(Fdatasync, 1), (Fdatasync, 2), (Dsync, 2), (Dsync, 4)];
-        let cells: Vec<_> = shapes
-            .iter()
-            .zip(rates)
-            .map(|((s, n), rate)| cell(*s, *n, rate))
-            .collect();
-        assert_eq!(recommend(&cells, default), want, "{rates:?}");
-    };
-    check([100.0, 150.0, 160.0, 170.0], Fdatasync, (Fdatasync, 2));
-    check([100.0, 150.0, 300.0, 310.0], Fdatasync, (Dsync, 2));
-    check([100.0, 150.0, 200.0, 310.0], Fdatasync, (Dsync, 4));
-    check([300.0, 150.0, 160.0, 170.0], Fdatasync, (Fdatasync, 1));
-    check([300.0, 150.0, 160.0, 170.0], Dsync, (Dsync, 2));
-    check([900.0, 150.0, 160.0, 310.0], Dsync, (Dsync, 4));
-}
-
 #[test]
 fn bench_measures_every_cell_and_cleans_up() {
     let base = std::env::current_exe().unwrap();
     let dir = tempfile::tempdir_in(base.parent().unwrap()).unwrap();
     let path = dir.path().to_owned();
-    let report = ankusa_ring::testing::on_core(async move {
+    let mut report = ankusa_ring::testing::on_core(async move {
         let disk = GlommioDisk::open(&path).unwrap();
         let config = BenchConfig {
             file_bytes: 4 << 20,
@@ -140,6 +108,23 @@ fn bench_measures_every_cell_and_cleans_up() {
             .all(|c| c.writes >= c.inflight && c.p50_us > 0),
         "{report}"
     );
-    assert!(report.to_string().contains("recommended: wal.sync"));
+    assert!(report.cells.iter().all(|c| c.round_p50_us == [c.p50_us]));
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+
+    // The outcome of the run depends on the load of this host.
+    report.recommended = Ok(Settings {
+        sync: SyncMode::Dsync,
+        groups_inflight: 1,
+    });
+    let line = "\nrecommended: wal.sync: dsync, wal.groups_inflight: 1";
+    assert!(report.to_string().ends_with(line), "{report}");
+    assert_eq!(report.to_json()["recommended"]["wal.sync"], "dsync");
+    report.recommended = Err(Disturbance::Busy { idle_percent: 3 });
+    assert!(!report.to_string().contains("recommended:"), "{report}");
+    let json = report.to_json();
+    assert!(json["recommended"].is_null(), "{json}");
+    assert!(
+        json["disturbance"].to_string().contains("3 % idle"),
+        "{json}"
+    );
 }

@@ -31,6 +31,7 @@ mod relay;
 pub mod rng;
 pub mod shutdown;
 pub mod sink;
+pub mod sync_mode;
 
 pub use ankusa_sim as sim;
 pub use ankusa_sim::envelope;

@@ -22,6 +22,7 @@ use ankusa_drills::fleet::soak::{self, SoakOptions};
 use ankusa_drills::power::host::{HOST_LACKS, HostLacks};
 use ankusa_drills::power::{self, PowerPlan};
 use ankusa_drills::shutdown::{self, ShutdownPlan};
+use ankusa_drills::sync_mode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
@@ -82,6 +83,29 @@ enum Drill {
     FleetUp(SandboxOptions),
 }
 
+impl Drill {
+    /// The drill's name, if its nodes store their data in the temporary directory.
+    fn name_if_on_host_disk(&self) -> Option<&'static str> {
+        match self {
+            Drill::Cores { .. } => Some("cores"),
+            Drill::Kill(_) => Some("kill"),
+            Drill::Broker(_) => Some("broker"),
+            Drill::HostLoss(_) => Some("host-loss"),
+            Drill::Operator(_) => Some("operator"),
+            Drill::Fleet(_) => Some("fleet"),
+            Drill::Soak(_) => Some("soak"),
+            Drill::PowerFuse(_)
+            | Drill::PowerDm { .. }
+            | Drill::PowerShutdown(_)
+            | Drill::Disk(_)
+            | Drill::Sim(_)
+            | Drill::Mutations(_)
+            | Drill::All(_)
+            | Drill::FleetUp(_) => None,
+        }
+    }
+}
+
 fn main() -> ExitCode {
     match run(Cli::parse().drill) {
         Ok(true) => ExitCode::SUCCESS,
@@ -97,6 +121,9 @@ fn main() -> ExitCode {
 }
 
 fn run(drill: Drill) -> Result<bool> {
+    if let Some(name) = drill.name_if_on_host_disk() {
+        sync_mode::announce_in(name, &std::env::temp_dir());
+    }
     match drill {
         Drill::Cores { binary, keys } => {
             let dir = tempfile::Builder::new().prefix("drill-cores-").tempdir()?;

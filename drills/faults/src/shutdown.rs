@@ -103,6 +103,7 @@ pub fn run(plan: &ShutdownPlan) -> Result<bool> {
         .prefix("drill-shutdown-")
         .tempdir()?;
     println!("power-shutdown: seed {}", plan.seed);
+    crate::sync_mode::announce_on_loop_devices("power-shutdown")?;
     let mut holds = true;
     for fs in kinds {
         let started = Instant::now();

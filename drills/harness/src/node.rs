@@ -14,6 +14,9 @@ use crate::{backend, http, process};
 /// The name of the configuration file in a node's directory.
 pub const CONFIG_FILE: &str = "ankusa.yml";
 
+/// The variable that sets `wal.sync`. A node inherits it from the drill or benchmark that starts it.
+pub const SYNC_VARIABLE: &str = "ANKUSA_WAL_SYNC";
+
 /// The command `ankusa serve` with the configuration file in `dir`, logging to `log`.
 pub fn serve(binary: &Path, dir: &Path, log: &Path) -> io::Result<Command> {
     let mut command = Command::new(binary);

@@ -34,6 +34,11 @@ impl WriteCache {
         Ok(WriteCache::of_number(dir.metadata()?.dev()))
     }
 
+    /// The cache of a block device, such as `/dev/nvme0n1`.
+    pub fn of_device(device: &Path) -> io::Result<WriteCache> {
+        Ok(WriteCache::of_number(device.metadata()?.rdev()))
+    }
+
     /// The cache under a directory that may not exist yet. It is then that of its nearest parent.
     pub fn of_nearest(dir: &Path) -> WriteCache {
         let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.into());

@@ -7,6 +7,7 @@ use super::counts::{controls, deeds, sums};
 use super::environment::host_facts;
 use super::{AllPlan, End, Outcome, Part};
 use crate::mutations::Mutation;
+use crate::sync_mode;
 
 /// Renders the report as Markdown.
 pub fn page(plan: &AllPlan, outcomes: &[Outcome], to_come: &VecDeque<Part>) -> String {
@@ -97,7 +98,7 @@ fn kept(out: &mut String, outcomes: &[Outcome]) {
                 s.extra
             ),
         };
-        let mut word = word(&outcome.end).to_owned();
+        let mut word = result(outcome);
         if !s.others.is_empty() {
             let _ = write!(word, ": {}", s.others.join(", "));
         }
@@ -198,7 +199,16 @@ fn details(out: &mut String, outcome: &Outcome) {
     out.push_str("```\n\n</details>\n");
 }
 
-pub(super) fn word(end: &End) -> &'static str {
+/// How a drill has ended, and in which sync mode it ran.
+pub(super) fn result(outcome: &Outcome) -> String {
+    let word = word(&outcome.end);
+    match sync_mode::announced(&outcome.lines) {
+        Some(mode) => format!("{word} with `{}`", mode.name()),
+        None => word.to_owned(),
+    }
+}
+
+fn word(end: &End) -> &'static str {
     match end {
         End::Passed => "passed",
         End::Failed => "**FAILED**",

@@ -13,7 +13,7 @@ use anyhow::{Context, Result};
 
 use super::counts::{controls, deeds, sums};
 use super::environment::Environment;
-use super::page::{table_of_controls, word};
+use super::page::{result, table_of_controls};
 use super::parts::{Part, parts};
 use super::{AllPlan, End, Outcome};
 
@@ -143,7 +143,7 @@ fn results<'a>(out: &mut String, outcomes: impl Iterator<Item = &'a Outcome>) {
             outcome.part.name,
             outcome.part.what,
             deeds(&outcome.lines).unwrap_or_else(|| "–".to_owned()),
-            link(word(&outcome.end), &outcome.part),
+            link(&result(outcome), &outcome.part),
         );
     }
 }

@@ -62,6 +62,7 @@ pub fn run(plan: &DiskPlan) -> Result<bool> {
     // Dropped last, after everything below it is unmounted.
     let dir = tempfile::Builder::new().prefix("drill-disk-").tempdir()?;
     println!("disk: seed {}", plan.seed);
+    crate::sync_mode::announce_on_loop_devices("disk")?;
     let mut holds = true;
     for fs in kinds {
         let rig_plan = RigPlan {

@@ -114,6 +114,7 @@ pub fn run(plan: &PowerPlan) -> Result<bool> {
     // Dropped last, after everything below it is unmounted.
     let dir = tempfile::Builder::new().prefix("drill-power-").tempdir()?;
     println!("power-fuse: seed {}", plan.seed);
+    crate::sync_mode::announce_on_loop_devices("power-fuse")?;
     let binary = plan.binary.canonicalize()?;
     let mut holds = true;
     for fs in kinds {

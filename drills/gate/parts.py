@@ -225,6 +225,8 @@ BUSY = Lane([
          needs="sudo", permits=[Permit.INSTALLING, Permit.DEBIAN_AMD64]),
     Part("power-dm, guest, NVMe", LONG, f"as_root env EXPECTED_IO_BACKEND=io_uring {GUEST} --cores 4 --nvme --fs ext4",
          needs="sudo", permits=[Permit.INSTALLING, Permit.DEBIAN_AMD64]),
+    Part("power-dm, guest, NVMe, fdatasync", LONG, f"as_root env EXPECTED_IO_BACKEND=io_uring {GUEST} --nvme --sync fdatasync --fs ext4",
+         needs="sudo", permits=[Permit.INSTALLING, Permit.DEBIAN_AMD64]),
     Part("power-dm, guest, epoll", LONG, f"as_root env EXPECTED_IO_BACKEND=epoll {GUEST}",
          needs="sudo", permits=[Permit.INSTALLING, Permit.DEBIAN_AMD64]),
 ])

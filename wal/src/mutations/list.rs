@@ -41,6 +41,7 @@ mutations! {
     AckBeforeWrite "ack_before_write" "acks before the write is handed to the disk",
     UndoAtMark "undo_at_mark" "undoes an acked group when the next one fails",
     SkipSync "skip_sync" "does not flush what it wrote",
+    SkipDsync "skip_dsync" "opens the WAL without O_DSYNC, and does not flush it",
     SkipSyncOfTwo "skip_sync_of_two" "counts one flush for two groups in flight",
     RetryFailedSync "retry_failed_sync" "retries a failed flush and trusts the result",
     SkipFrameCrc "skip_frame_crc" "does not verify frame checksums",

@@ -370,8 +370,8 @@ pub(crate) async fn open_slot<D: Disk>(
     mode: SyncMode,
 ) -> io::Result<D::File> {
     match mode {
-        SyncMode::Fdatasync => disk.open(&no.file_name()).await,
-        SyncMode::Dsync => disk.reopen_dsync(&no.file_name()).await,
+        SyncMode::Dsync if !crate::planted!(SkipDsync) => disk.reopen_dsync(&no.file_name()).await,
+        SyncMode::Dsync | SyncMode::Fdatasync => disk.open(&no.file_name()).await,
     }
 }
 

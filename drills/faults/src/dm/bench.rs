@@ -6,8 +6,10 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use ankusa_harness::http;
+use ankusa_harness::node::SYNC_VARIABLE;
+use ankusa_wal::SyncMode;
 use ankusa_wal::disk::flush;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::client::{Load, LoadPlan};
 use crate::dual::{DUAL, came_back, dual_node};
@@ -36,6 +38,10 @@ pub struct Bench {
     device: PathBuf,
     fs: FsKind,
     pub mutation: Option<&'static str>,
+    /// The node's `wal.sync`, if it is set.
+    pub sync_setting: Option<SyncMode>,
+    /// A start fails if the node reports another mode.
+    pub expected_sync: Option<SyncMode>,
     pub plan: NodePlan,
     /// The client's requests and responses.
     pub ledger: Ledger,
@@ -81,6 +87,8 @@ impl Bench {
             device: device.into(),
             fs,
             mutation,
+            sync_setting: None,
+            expected_sync: None,
             plan,
             ledger: Ledger::default(),
             numbers: Arc::new(AtomicU64::new(1)),
@@ -132,8 +140,8 @@ impl Bench {
         let env: Vec<(&str, &str)> = self
             .mutation
             .iter()
-            // With FUA, the default is `dsync`, which has no separate sync for a control to skip.
-            .flat_map(|name| [("ANKUSA_MUTATION", *name), ("ANKUSA_WAL_SYNC", "fdatasync")])
+            .map(|name| ("ANKUSA_MUTATION", *name))
+            .chain(self.sync_setting.map(|mode| (SYNC_VARIABLE, mode.name())))
             .chain(self.dual.then_some(DUAL))
             .collect();
         let plan = NodePlan {
@@ -141,6 +149,20 @@ impl Bench {
             ..self.plan.clone()
         };
         self.node = Some(plan.start_ready(&env)?);
+        self.expected_sync
+            .map_or(Ok(()), |mode| self.check_sync(mode))
+    }
+
+    fn check_sync(&self, expected: SyncMode) -> Result<()> {
+        let admin = self.node()?.admin;
+        let (code, body) = http::request(admin, "GET", "/v1/status", "", self.wait_timeout)?;
+        ensure!(code == 200, "/v1/status has answered {code}: {body}");
+        let status: serde_json::Value = serde_json::from_str(&body)?;
+        let (used, expected) = (&status["wal_sync"], expected.name());
+        ensure!(
+            used == expected,
+            "the node's wal.sync is {used}, but this run is for {expected}"
+        );
         Ok(())
     }
 

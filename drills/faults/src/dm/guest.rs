@@ -35,6 +35,8 @@ const MODULES: &[&str] = &[
     "loop",
     "dm-flakey",
     "dm-log-writes",
+    // Without a token, the admin port asks the kernel which user has connected.
+    "tcp_diag",
 ];
 /// The commands that the guest needs besides BusyBox.
 const COMMANDS: &[&str] = &["mkfs.ext4", "mkfs.xfs", "dmsetup", "losetup", "blockdev"];
@@ -260,6 +262,9 @@ fn script(plan: &DmPlan, hardware: &Hardware, load: &str) -> String {
     );
     if let Some(cores) = hardware.cores {
         command.push_str(&format!(" --cores {cores}"));
+    }
+    if let Some(mode) = plan.sync_setting() {
+        command.push_str(&format!(" --sync {}", mode.name()));
     }
     if plan.dual {
         command.push_str(" --dual");

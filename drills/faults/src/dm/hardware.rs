@@ -9,7 +9,7 @@ pub struct Hardware {
     /// Cores of the node; a guest gets as many CPUs, and at least two [default: 1; with --dual 2]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub(super) cores: Option<u16>,
-    /// In a guest, use an emulated NVMe drive instead of virtio disks
+    /// In a guest, use an emulated NVMe drive with a volatile cache and FUA writes instead of virtio disks
     #[arg(long, requires = "guest", conflicts_with = "loops")]
     pub(super) nvme: bool,
 }

@@ -23,9 +23,17 @@ const MARK: u64 = 8;
 /// The prefix of a mark that records the number of acked hooks.
 pub const ACKED: &str = "acked-";
 
+/// The content of a log.
+pub struct Recorded {
+    /// The writes and flushes.
+    pub history: History,
+    /// The WAL groups of the history that have bypassed the cache.
+    pub fua_groups: usize,
+}
+
 /// Reads the log of an initially empty device of size `bytes`. Everything before the first mark becomes the
 /// history's base image.
-pub fn read(log: &mut impl Read, bytes: u64) -> Result<History> {
+pub fn read(log: &mut impl Read, bytes: u64) -> Result<Recorded> {
     let mut head = [0; 512];
     log.read_exact(&mut head)?;
     let word = |sector: &[u8], at: usize| -> u64 {
@@ -70,7 +78,10 @@ pub fn read(log: &mut impl Read, bytes: u64) -> Result<History> {
         }
     }
     builder.flush(None);
-    Ok(builder.history)
+    Ok(Recorded {
+        history: builder.history,
+        fua_groups: builder.fua_groups,
+    })
 }
 
 struct Builder {
@@ -80,6 +91,7 @@ struct Builder {
     arrived: Vec<Write>,
     acked: Option<usize>,
     next: u64,
+    fua_groups: usize,
 }
 
 impl Builder {
@@ -93,6 +105,7 @@ impl Builder {
             arrived: Vec::new(),
             acked: None,
             next: 1,
+            fua_groups: 0,
         }
     }
 
@@ -133,6 +146,8 @@ impl Builder {
             }
             return;
         };
+        let fua_write = writes.iter().find(|write| Some(write.number) == only);
+        self.fua_groups += fua_write.map_or(0, Write::groups);
         self.history.epochs.push(Epoch {
             writes,
             covered,
@@ -184,7 +199,7 @@ mod tests {
             (0, MARK, "acked-5", 0),
             (3, FLUSH | FUA, "", 4),
         ]);
-        let history = read(&mut bytes.as_slice(), 1 << 20).unwrap();
+        let history = read(&mut bytes.as_slice(), 1 << 20).unwrap().history;
         let mut first = [0];
         history.base.read(0, &mut first);
         assert_eq!(first, [1], "before the first mark is the base");

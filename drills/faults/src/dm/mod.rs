@@ -15,24 +15,30 @@ pub mod log;
 mod pack;
 mod spare;
 pub mod target;
+mod trial;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use ankusa_wal::SyncMode;
+use ankusa_wal::disk::WriteCache;
 use ankusa_wal::mutations::Mutation;
 use anyhow::{Context, Result, bail};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use crate::power::history::{HistoryCheck, Progress};
 use crate::power::host::{
     FsKind, Interrupt, LoopDevice, Needs, apt_install, has_command, is_root, run as run_command,
 };
 use crate::rng::Rng;
+use crate::sync_mode;
 use bench::{Bench, SEGMENT_BYTES};
 use hardware::Hardware;
 use spare::Spare;
 use target::{Flakey, LogWrites, Writes};
+use trial::{Finding, Trial};
 
 /// The size of the loop device. XFS needs at least 300 MB.
 const DEVICE_BYTES: u64 = 320 << 20;
@@ -90,6 +96,9 @@ pub struct DmPlan {
     /// Use dual mode on two cores, with the intake log on an unaffected disk
     #[arg(long)]
     pub dual: bool,
+    /// wal.sync of the node [default: as a node chooses it for the device]
+    #[arg(long, value_name = "MODE", value_parser = sync_parser())]
+    pub sync: Option<SyncMode>,
     /// Skip the negative control
     #[arg(long)]
     pub without_control: bool,
@@ -107,6 +116,11 @@ pub struct DmPlan {
     pub guest_timeout: u64,
 }
 
+fn sync_parser() -> impl TypedValueParser<Value = SyncMode> {
+    PossibleValuesParser::new(SyncMode::ALL.map(SyncMode::name))
+        .try_map(|name| SyncMode::named(&name).ok_or("not a sync mode"))
+}
+
 /// The size of the workload.
 #[derive(Clone, Copy, Debug)]
 struct Amounts {
@@ -117,6 +131,10 @@ struct Amounts {
 }
 
 impl DmPlan {
+    fn sync_setting(&self) -> Option<SyncMode> {
+        self.sync.or_else(sync_mode::inherited)
+    }
+
     /// The requested workload. Defaults are smaller in a guest, because emulation is slow.
     fn amounts(&self, in_guest: bool) -> Amounts {
         let of = |asked: Option<usize>, here, there| {
@@ -177,8 +195,13 @@ fn direct(
     println!("power-dm: seed {}", plan.seed);
     let device = Disk::get(device, dir.path(), "disk", DEVICE_BYTES)?;
     let log = Disk::get(log, dir.path(), "log", LOG_BYTES)?;
+    let cache = WriteCache::of_device(device.path())?;
+    let sync = cache.sync_mode(plan.sync_setting());
+    println!("power-dm: write cache of the device: {cache:?}");
+    sync_mode::announce("power-dm", sync);
     let drill = Drill {
         plan,
+        sync,
         cores: hardware.cores,
         amounts: plan.amounts(false),
         binary: plan.binary.canonicalize()?,
@@ -192,10 +215,11 @@ fn direct(
         let started = Instant::now();
         if !plan.only_controls {
             holds &= drill.flakey(*fs)?;
-            holds &= drill.logged(*fs, None)?;
+            holds &= drill.logged(*fs, Trial::Real)?;
         }
         if !plan.without_control {
             holds &= drill.control(*fs)?;
+            holds &= drill.logged(*fs, Trial::other_mode(sync))?;
         }
         println!("power-dm: {}: took {:.1?}", fs.name(), started.elapsed());
     }
@@ -248,6 +272,7 @@ impl Disk {
 
 struct Drill<'a> {
     plan: &'a DmPlan,
+    sync: SyncMode,
     cores: Option<u16>,
     amounts: Amounts,
     binary: PathBuf,
@@ -297,6 +322,8 @@ impl Drill<'_> {
             self.interrupt,
         )?;
         bench.plan.cores = self.cores.map_or(bench.plan.cores, usize::from);
+        bench.sync_setting = self.plan.sync_setting();
+        bench.expected_sync = Some(self.sync);
         Ok(bench)
     }
 
@@ -401,25 +428,30 @@ impl Drill<'_> {
     /// Runs the negative control, and retries it if it is missed. In a short history the file system's own
     /// flushes may have made every hook durable.
     fn control(&self, fs: FsKind) -> Result<bool> {
+        let mutation = trial::missing_sync(self.sync);
+        let name = mutation.name();
         for _ in 0..CONTROL_ATTEMPTS {
-            if self.logged(fs, Some(Mutation::SkipSync.name()))? {
+            if self.logged(fs, Trial::Control(mutation))? {
                 return Ok(true);
             }
             // The next attempt needs a fresh node and intake log.
-            std::fs::remove_dir_all(self.dir.join(format!("{}-skip_sync", fs.name())))?;
+            std::fs::remove_dir_all(self.dir.join(format!("{}-{name}", fs.name())))?;
         }
-        println!("power-dm: {}: control skip_sync MISSED", fs.name());
+        println!("power-dm: {}: control {name} MISSED", fs.name());
         Ok(false)
     }
 
     /// Logs all writes under load, with a period of failed writes in the middle, then checks the disk at
-    /// every FLUSH and FUA. With a mutation, runs the control instead, without the failed writes.
-    fn logged(&self, fs: FsKind, mutation: Option<&'static str>) -> Result<bool> {
+    /// every FLUSH and FUA. With a mutation, there are no failed writes.
+    fn logged(&self, fs: FsKind, trial: Trial) -> Result<bool> {
+        let mutation = trial.mutation().map(Mutation::name);
         let log_writes = LogWrites::over(self.device, self.log)?;
         // The flakey device is on top, so failed writes are not logged.
         let flakey = Flakey::over(log_writes.path())?;
         let part = mutation.unwrap_or("logged");
         let mut bench = self.bench(part, flakey.path(), fs, mutation)?;
+        // The node's own choice would depend on the log's device too.
+        bench.sync_setting = Some(self.sync);
         bench.disable_disk_history();
         bench.mount()?;
         bench.start(true)?;
@@ -464,8 +496,8 @@ impl Drill<'_> {
         drop(log_writes);
         let bytes = target::sectors_used(self.device)? * 512;
         let mut log = BufReader::with_capacity(1 << 20, File::open(self.log)?);
-        let history = log::read(&mut log, bytes)?;
-        let what = mutation.map_or("log-writes".to_owned(), |name| format!("control {name}"));
+        let recorded = log::read(&mut log, bytes)?;
+        let what = trial.title();
         let show_progress = |progress: Progress| {
             if progress.is_milestone() {
                 let Progress { checked, images } = progress;
@@ -489,25 +521,23 @@ impl Drill<'_> {
             delivered: &[],
             on_progress: &show_progress,
         };
-        let report = check.run(&history)?;
-        let caught = report.bad > 0;
+        let report = check.run(&recorded.history)?;
         // If the log filled up or its marks were not read, the history ends before the last ack.
-        let hollow = report.hollow(1, ledger.acked_count());
-        let word = match (mutation.is_some(), caught) {
-            (false, false) if hollow.is_some() => "NOTHING PROVEN",
-            (false, false) => "passed",
-            (false, true) => "FAILED",
-            (true, true) => "caught",
-            (true, false) => "not seen in this history",
-        };
+        let (holds, word) =
+            trial.judge(match (report.bad, report.hollow(1, ledger.acked_count())) {
+                (0, None) => Finding::Intact,
+                (0, Some(_)) => Finding::Hollow,
+                _ => Finding::Violation,
+            });
         println!(
-            "power-dm: {}: {what}: flush_points={} writes={} groups={} segments={} \
+            "power-dm: {}: {what}: flush_points={} writes={} groups={} fua_groups={} segments={} \
              journal_writes={} acked={}..{} {} bad={} in {:.1?}; over all images: acked={} \
              recovered={} missing={} altered={} invented={} duplicate_hooks={} {word}",
             fs.name(),
             report.boundaries,
             report.writes,
             report.groups,
+            recorded.fua_groups,
             report.segments,
             report.journal,
             report.acked.0,
@@ -526,11 +556,11 @@ impl Drill<'_> {
             report.sum.invented,
             report.sum.duplicate_hooks,
         );
-        if mutation.is_none() {
+        if !matches!(trial, Trial::Control(_)) {
             for example in &report.sum.examples {
                 println!("power-dm: {}:   {example}", fs.name());
             }
         }
-        Ok(caught == mutation.is_some() && (caught || hollow.is_none()))
+        Ok(holds)
     }
 }

@@ -39,7 +39,7 @@ pub fn noticed_by(mutation: Mutation) -> NoticedBy {
         | Mutation::MoveBeforeDurable
         | Mutation::RefuseTornTail
         | Mutation::AckBeforeOtherSyncs => Sim(2_000),
-        Mutation::RetryFailedSync => Sim(200),
+        Mutation::RetryFailedSync | Mutation::SkipDsync => Sim(200),
         Mutation::RecycleEarly | Mutation::CheckpointRenameWithoutSync | Mutation::CutDamage => {
             Sim(500)
         }

@@ -25,6 +25,7 @@ const NOTICED_BY: &[(Mutation, fn())] = &[
     (Mutation::AckBeforeWrite, an_ack_outlives_a_power_cut),
     (Mutation::UndoAtMark, a_fence_leaves_the_group_acked_last),
     (Mutation::SkipSync, an_ack_outlives_a_power_cut),
+    (Mutation::SkipDsync, an_ack_with_dsync_outlives_a_power_cut),
     (
         Mutation::SkipSyncOfTwo,
         two_groups_in_flight_have_a_flush_each,
@@ -100,7 +101,18 @@ fn syncs(disk: &SimDisk) -> u64 {
 }
 
 fn an_ack_outlives_a_power_cut() {
-    let rig = fresh(41);
+    cut_after_each_ack(fresh(41));
+}
+
+fn an_ack_with_dsync_outlives_a_power_cut() {
+    let config = crate::StoreConfig {
+        sync: crate::SyncMode::Dsync,
+        ..config()
+    };
+    cut_after_each_ack(open_image(41, None, SimDiskConfig::new(41), config).unwrap());
+}
+
+fn cut_after_each_ack(rig: Rig) {
     rig.world.run_for(Duration::from_secs(2));
     let mut ledger = Ledger::default();
     for at in 0..3 {

@@ -84,7 +84,7 @@ fn round(args: &ConcurrencyArgs, limit: &str) -> anyhow::Result<(f64, f64)> {
 }
 
 pub(crate) fn run(args: &ConcurrencyArgs) -> anyhow::Result<()> {
-    let settings = json!({ "workers": args.workers, "work_s": args.work.as_secs_f64(), "backlog": args.backlog });
+    let settings = json!({ "workers": args.workers, "work_s": args.work.as_secs_f64(), "backlog": args.backlog, "sync": args.node.sync_mode().name() });
     let mut report = Report::new("concurrency", hostfacts::gather(None), settings);
     for limit in &args.limits {
         let rounds = (0..args.bench.rounds).map(|_| round(args, limit));

@@ -10,9 +10,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ankusa_runtime::executor::BenchCore;
-use ankusa_wal::Disk;
 use ankusa_wal::disk::glommio::{GlommioBuf, GlommioDisk, GlommioFile};
 use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{Disk, SyncMode};
 use futures_lite::future::try_zip;
 use hdrhistogram::Histogram;
 
@@ -28,15 +28,6 @@ const FILE_NAME: &str = "device.bin";
 /// The variable that sets `node.io_backend` of a node.
 const BACKEND_VARIABLE: &str = "ANKUSA_NODE_IO_BACKEND";
 
-/// How each write is made durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Sync {
-    /// A write, then `fdatasync`.
-    Fdatasync,
-    /// A write on a descriptor opened with `O_DSYNC`.
-    Dsync,
-}
-
 /// The settings of a device measurement.
 #[derive(Clone, Debug)]
 pub struct DevicePlan {
@@ -49,7 +40,7 @@ pub struct DevicePlan {
     /// Writes in flight.
     pub depth: usize,
     /// How each write is made durable.
-    pub sync: Sync,
+    pub sync: SyncMode,
     /// The time before the measurement.
     pub warmup: Duration,
     /// The measured time.
@@ -121,8 +112,8 @@ pub async fn run_here(plan: DevicePlan) -> anyhow::Result<DeviceResult> {
         .with_context(|| format!("{} is not a file name", path.display()))?;
     let disk = GlommioDisk::open(dir)?;
     let file = match plan.sync {
-        Sync::Fdatasync => disk.open(name).await?,
-        Sync::Dsync => disk.reopen_dsync(name).await?,
+        SyncMode::Fdatasync => disk.open(name).await?,
+        SyncMode::Dsync => disk.reopen_dsync(name).await?,
     };
     let from = Instant::now() + plan.warmup;
     let shared = Rc::new(Loop {
@@ -179,7 +170,7 @@ async fn lane(shared: Rc<Loop>) -> anyhow::Result<()> {
             after
         });
         write_all(&shared.disk, &shared.file, &buffer, pos).await?;
-        if shared.plan.sync == Sync::Fdatasync {
+        if shared.plan.sync == SyncMode::Fdatasync {
             shared.disk.sync_data(&shared.file).await?;
         }
         let ended = Instant::now();

@@ -7,7 +7,6 @@ use anyhow::bail;
 use clap::Args;
 
 use crate::args::{BenchArgs, NodeArgs};
-use crate::device::Sync;
 use crate::ingest::{self, IngestArgs};
 use crate::intake::{self, IntakeArgs, Part};
 use crate::lone::{self, LoneArgs};
@@ -127,11 +126,7 @@ fn wal_args(args: &GateArgs) -> WalArgs {
         groups: vec![4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20],
         body: 1024,
         depth: args.node.groups_inflight,
-        sync: if args.node.sync == "dsync" {
-            Sync::Dsync
-        } else {
-            Sync::Fdatasync
-        },
+        sync: args.node.sync,
         keep: args.node.keep,
     }
 }

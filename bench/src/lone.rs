@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::args::{BenchArgs, NodeArgs};
-use crate::device::{self, DevicePlan, Sync};
+use crate::device::{self, DevicePlan};
 use crate::hostfacts;
 use crate::ingest::{READY_PATIENCE, node_subject};
 use crate::measure::measure;
@@ -36,7 +36,7 @@ pub fn bench(args: &LoneArgs) -> anyhow::Result<Report> {
     let plan = args.node.plan(bench.server_core)?;
     let host = hostfacts::gather(Some(&args.node.data));
     let settings = json!({
-        "body_bytes": args.body, "rounds": bench.rounds, "sync": plan.sync, "connections": 1,
+        "body_bytes": args.body, "rounds": bench.rounds, "sync": args.node.sync_mode().name(), "connections": 1,
         "server_core": bench.server_core, "load_core": bench.load_core, "duration_s": bench.duration.as_secs_f64(),
     });
     let mut report = Report::new("lone", host, settings);
@@ -46,11 +46,7 @@ pub fn bench(args: &LoneArgs) -> anyhow::Result<Report> {
         core: bench.server_core,
         write_bytes: BLOCK_BYTES,
         depth: 1,
-        sync: if plan.sync == "dsync" {
-            Sync::Dsync
-        } else {
-            Sync::Fdatasync
-        },
+        sync: args.node.sync_mode(),
         warmup: bench.warmup,
         duration: bench.duration,
     };

@@ -44,7 +44,7 @@ pub fn run(args: &MemoryArgs) -> anyhow::Result<()> {
     let mut report = Report::new(
         "memory",
         hostfacts::gather(Some(&args.node.fresh_dir()?)),
-        json!({"first": args.first, "then": args.then, "body_bytes": args.body, "sink": "paused"}),
+        json!({"first": args.first, "then": args.then, "body_bytes": args.body, "sink": "paused", "sync": args.node.sync_mode().name()}),
     );
     let mut slopes = [Vec::new(), Vec::new()];
     for round in 1..=args.bench.rounds {

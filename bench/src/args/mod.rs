@@ -1,6 +1,7 @@
 //! Command-line arguments that several benchmarks share.
 
 mod node;
+mod sync;
 mod units;
 
 use std::path::PathBuf;
@@ -10,6 +11,7 @@ use clap::Args;
 use crate::measure::Round;
 
 pub use node::{NodeArgs, fresh_dir};
+pub(crate) use sync::{sync_mode, sync_parser};
 pub use units::{parse_duration, parse_size};
 
 /// Where a bench writes, and on which cores it runs.

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use ankusa_wal::SyncMode;
 use anyhow::{Context as _, bail};
 use clap::Args;
 
@@ -16,9 +17,9 @@ pub struct NodeArgs {
     /// Directory for the node's data, on the disk to be measured; emptied first
     #[arg(long, default_value = "bench-data", value_name = "DIR")]
     pub data: PathBuf,
-    /// `wal.sync` of the node: fdatasync or dsync
-    #[arg(long, default_value = "fdatasync", value_name = "MODE", value_parser = ["fdatasync", "dsync"])]
-    pub sync: String,
+    /// `wal.sync` of the node [default: as a node chooses it for the disk]
+    #[arg(long, value_name = "MODE", value_parser = super::sync_parser())]
+    pub sync: Option<SyncMode>,
     /// `wal.groups_inflight` of the node
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4))]
     pub groups_inflight: u32,
@@ -32,9 +33,14 @@ impl NodeArgs {
     pub fn plan(&self, core: usize) -> anyhow::Result<NodePlan> {
         let dir = self.fresh_dir()?.join("node");
         let mut plan = NodePlan::new(self.program()?, dir, core);
-        plan.sync.clone_from(&self.sync);
+        plan.sync = self.sync;
         plan.groups_inflight = self.groups_inflight;
         Ok(plan)
+    }
+
+    /// The sync mode of the node.
+    pub fn sync_mode(&self) -> SyncMode {
+        super::sync_mode(self.sync, &self.data)
     }
 
     /// Recreates the data directory. Fails if it has content that no benchmark created.

@@ -11,6 +11,7 @@ use std::{fs, io};
 pub use ankusa_harness::http::get;
 use ankusa_harness::node::{self, Boot};
 use ankusa_harness::{free_address, process};
+use ankusa_wal::SyncMode;
 
 use super::process::{Child, ChildError};
 
@@ -81,8 +82,8 @@ pub struct NodePlan {
     pub dir: PathBuf,
     /// The cores, one shard each.
     pub cores: Vec<usize>,
-    /// `fdatasync` or `dsync`.
-    pub sync: String,
+    /// `wal.sync`, or `None` to let the node choose.
+    pub sync: Option<SyncMode>,
     /// Groups in flight.
     pub groups_inflight: u32,
     /// The sink of the node's source.
@@ -116,7 +117,7 @@ impl NodePlan {
             program,
             dir,
             cores: vec![core],
-            sync: "fdatasync".to_owned(),
+            sync: None,
             groups_inflight: 2,
             sink: SinkPlan::Paused,
             key_header: None,
@@ -154,14 +155,13 @@ impl NodePlan {
              log:\n  level: info\n  format: json\n\
              http:\n  ip: 127.0.0.1\n  port: {ingest}\n\
              admin:\n  ip: 127.0.0.1\n  port: {admin}\n\
-             wal:\n  type: {mode}\n  sync: {sync}\n  groups_inflight: {inflight}\n\
+             wal:\n  type: {mode}\n  groups_inflight: {inflight}\n\
              {intake}\
              egress:\n  allow_http: true\n  allow_private: true\n\
              {rest}",
             data = self.dir.join("data").display(),
             cores = cores.join(", "),
             shards = self.cores.len(),
-            sync = self.sync,
             inflight = self.groups_inflight,
             mode = if self.intake.is_some() {
                 "dual"
@@ -212,6 +212,7 @@ impl NodePlan {
         let log = self.dir.join("node.log");
         let mut command =
             node::serve(&self.program, &self.dir, &log).map_err(io("opening the node's log"))?;
+        command.envs(self.sync.map(|mode| (node::SYNC_VARIABLE, mode.name())));
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         let begun = Instant::now();
         let core = (self.cores.len() == 1 && !self.is_floating).then(|| self.cores[0]);

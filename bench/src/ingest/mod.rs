@@ -72,7 +72,7 @@ pub fn bench(args: &IngestArgs) -> anyhow::Result<Report> {
     let mut plan = args.node.plan(bench.server_core)?;
     let host = hostfacts::gather(Some(&args.node.data));
     let settings = json!({
-        "connections": args.connections, "body_bytes": args.body, "rounds": bench.rounds, "sync": plan.sync,
+        "connections": args.connections, "body_bytes": args.body, "rounds": bench.rounds, "sync": args.node.sync_mode().name(),
         "groups_inflight": plan.groups_inflight, "grown": !args.no_grow, "sink": if args.deliver { "http" } else { "paused" },
         "server_core": bench.server_core, "load_core": bench.load_core,
         "duration_s": bench.duration.as_secs_f64(), "warmup_s": bench.warmup.as_secs_f64(),

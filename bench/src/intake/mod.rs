@@ -137,7 +137,7 @@ pub fn bench(args: &IntakeArgs) -> anyhow::Result<(Report, anyhow::Result<()>)> 
     let settings = json!({
         "rate": args.rate, "connections": args.connections, "body_bytes": args.body,
         "confirm_ms": ms(args.confirm), "slow_ms": ms(args.slow), "kafka": args.kafka.is_some(),
-        "rounds": bench.rounds, "sync": args.node.sync, "groups_inflight": args.node.groups_inflight,
+        "rounds": bench.rounds, "sync": args.node.sync_mode().name(), "groups_inflight": args.node.groups_inflight,
         "grown": !args.no_grow, "server_core": bench.server_core, "load_core": bench.load_core,
         "duration_s": bench.duration.as_secs_f64(), "warmup_s": bench.warmup.as_secs_f64(),
         "records_bytes": args.records, "volume_bytes": args.volume, "replayed": args.replayed,

@@ -104,7 +104,7 @@ pub fn bench(args: &PeersArgs) -> anyhow::Result<Report> {
     let node = plan.start(READY_PATIENCE)?;
     let settings = json!({
         "connections": args.connections, "body_bytes": args.body, "rounds": bench.rounds,
-        "server_core": core, "load_core": bench.load_core, "sync": plan.sync,
+        "server_core": core, "load_core": bench.load_core, "sync": args.node.sync_mode().name(),
         "duration_s": bench.duration.as_secs_f64(), "warmup_s": bench.warmup.as_secs_f64(),
         "peers": peers.iter().map(|p| json!({"name": p.name, "settings": p.settings})).collect::<Vec<_>>(),
     });

@@ -109,7 +109,7 @@ fn alternate(
         core: bench.server_core,
         write_bytes: 4096,
         depth: 1,
-        sync: device::Sync::Fdatasync,
+        sync: rig.args.node.sync_mode(),
         warmup: Duration::from_millis(20),
         duration: bench.duration / 5,
     };

@@ -276,7 +276,7 @@ impl CommonArgs {
         let settings = json!({
             "connections": self.connections, "bodies": bodies, "body_bytes": body_bytes, "rates": self.rates,
             "rounds": bench.rounds, "duration_s": bench.duration.as_secs_f64(),
-            "warmup_s": bench.warmup.as_secs_f64(), "sync": self.node.sync,
+            "warmup_s": bench.warmup.as_secs_f64(), "sync": self.node.sync_mode().name(),
             "groups_inflight": self.node.groups_inflight,
         });
         let mut report = Report::new(name, hostfacts::gather(Some(&self.node.data)), settings);

@@ -235,6 +235,9 @@ impl Report {
             self.host.cores.len(),
             self.host.kernel
         );
+        if let Some(mode) = self.settings["sync"].as_str() {
+            println!("wal.sync: {mode}");
+        }
         for warning in &self.warnings {
             println!("warning: {warning}");
         }

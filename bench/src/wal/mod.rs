@@ -12,11 +12,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ankusa_runtime::executor::BenchCore;
+use ankusa_wal::SyncMode;
 use clap::Args;
 use serde_json::json;
 
-use crate::args::{BenchArgs, fresh_dir};
-use crate::device::{self, DevicePlan, DeviceResult, Sync};
+use crate::args::{BenchArgs, fresh_dir, sync_mode, sync_parser};
+use crate::device::{self, DevicePlan, DeviceResult};
 use crate::hostfacts;
 use crate::report::{Report, number, text};
 use store::StoreLoop;
@@ -41,9 +42,9 @@ pub struct WalArgs {
     /// Groups in flight
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4))]
     pub depth: u32,
-    /// How a group is made durable
-    #[arg(long, default_value = "fdatasync", value_name = "MODE")]
-    pub sync: Sync,
+    /// How a group is made durable [default: as a node chooses it for the disk]
+    #[arg(long, value_name = "MODE", value_parser = sync_parser())]
+    pub sync: Option<SyncMode>,
     /// Keep the data afterwards
     #[arg(long)]
     pub keep: bool,
@@ -76,7 +77,7 @@ pub fn bench(args: &WalArgs) -> anyhow::Result<Report> {
     let dir = fresh_dir(&args.data)?;
     let host = hostfacts::gather(Some(&dir));
     let settings = json!({
-        "group_bytes": args.groups, "body_bytes": args.body, "depth": args.depth, "sync": format!("{:?}", args.sync),
+        "group_bytes": args.groups, "body_bytes": args.body, "depth": args.depth, "sync": sync_mode(args.sync, &dir).name(),
         "rounds": bench.rounds, "core": bench.server_core, "duration_s": bench.duration.as_secs_f64(),
     });
     let mut report = Report::new("wal", host, settings);
@@ -117,7 +118,8 @@ pub fn run(args: &WalArgs) -> anyhow::Result<()> {
 
 async fn all_rounds(args: WalArgs, dir: PathBuf, file: PathBuf) -> anyhow::Result<Vec<WalRound>> {
     let bench = &args.bench;
-    let store = StoreLoop::open(&dir, args.depth as usize, args.sync, args.body).await?;
+    let sync = sync_mode(args.sync, &dir);
+    let store = StoreLoop::open(&dir, args.depth as usize, sync, args.body).await?;
     let mut out = Vec::new();
     for &group_bytes in &args.groups {
         // Preallocate slots for more than one round. The store creates another slot when few are spare, and
@@ -153,7 +155,7 @@ async fn all_rounds(args: WalArgs, dir: PathBuf, file: PathBuf) -> anyhow::Resul
                 core: bench.server_core,
                 write_bytes: frame_bytes,
                 depth: args.depth as usize,
-                sync: args.sync,
+                sync,
                 warmup: bench.warmup,
                 duration: bench.duration,
             };

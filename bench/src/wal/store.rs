@@ -20,7 +20,7 @@ use ankusa_wal::{
 };
 
 use crate::child::cpu_time;
-use crate::device::{DeviceResult, Sync};
+use crate::device::DeviceResult;
 use crate::load::new_histogram;
 use crate::measure::{device_of, flushes};
 use anyhow::{Context as _, bail};
@@ -61,7 +61,7 @@ impl StoreLoop {
     pub(super) async fn open(
         dir: &Path,
         depth: usize,
-        sync: Sync,
+        sync: SyncMode,
         body_bytes: usize,
     ) -> anyhow::Result<StoreLoop> {
         let dir = dir.join("shard-000");
@@ -70,11 +70,7 @@ impl StoreLoop {
         let config = StoreConfig {
             store_uuid: *b"ankusa-bench-wal",
             hash_key: [7; 16],
-            sync: if sync == Sync::Dsync {
-                SyncMode::Dsync
-            } else {
-                SyncMode::Fdatasync
-            },
+            sync,
             groups_inflight: depth,
             group_bytes_max: GROUP_BYTES_MAX,
             ..StoreConfig::default()

@@ -198,7 +198,7 @@ fn new_report(args: &HostLossArgs) -> Result<Report> {
         "body_bytes": args.bodies.mean_bytes(), "connections": args.connections, "ordered": args.ordered,
         "backup_age_s": args.backup_age.as_secs_f64(), "rounds": args.bench.rounds,
         "duration_s": args.bench.duration.as_secs_f64(), "warmup_s": args.bench.warmup.as_secs_f64(),
-        "sync": args.node.sync, "groups_inflight": args.node.groups_inflight,
+        "sync": args.node.sync_mode().name(), "groups_inflight": args.node.groups_inflight,
     });
     let host = hostfacts::gather(Some(&args.node.fresh_dir()?));
     let mut report = Report::new("host-loss", host, settings);

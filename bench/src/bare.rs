@@ -15,6 +15,9 @@ use ankusa_net::server::{
 use anyhow::Context as _;
 use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
 
+use crate::child::Child;
+use crate::measure::Subject;
+
 const BODY_BYTES_MAX: u64 = 8_000_000;
 /// The time slice of the node's executors.
 const SLICE: Duration = Duration::from_millis(1);
@@ -91,4 +94,17 @@ async fn listen() -> anyhow::Result<()> {
     println!("listening {address}");
     std::future::pending::<()>().await;
     Ok(())
+}
+
+/// Starts the server as a child.
+pub fn start(core: usize) -> anyhow::Result<(Child, Subject)> {
+    let (child, address) = Child::start_self(&["bare", "--core", &core.to_string()], core)?;
+    let subject = Subject {
+        name: "http".to_owned(),
+        address,
+        path: "/webhooks/demo".to_owned(),
+        pid: child.pid(),
+        device: None,
+    };
+    Ok((child, subject))
 }

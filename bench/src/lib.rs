@@ -1,7 +1,7 @@
 //! The load generator and the benchmarks behind the figures in `docs/internals/benchmarks.md`.
 //!
 //! Each benchmark is a module named after its command. They share the HTTP client (`load`), minimal servers
-//! (`responder`, `sink`), child processes (`child`), the host description (`hostfacts`) and the output
+//! (`bare`, `sink`), child processes (`child`), the host description (`hostfacts`) and the output
 //! (`report`, `plot`).
 //!
 //! Load and server never share a core unless the report says so. Ratios come from interleaved rounds of one
@@ -15,28 +15,22 @@
 
 mod args;
 pub mod bare;
-pub mod boot;
-pub mod ceiling;
 pub mod child;
 pub mod cli;
 mod concurrency;
-pub mod deliver;
 pub mod device;
 pub mod gate;
 pub mod hostfacts;
-pub mod http;
 pub mod ingest;
 pub mod intake;
 pub mod load;
 pub mod lone;
 pub mod measure;
 pub mod memory;
-mod overhead;
 pub mod peers;
 mod pipeline;
 pub mod plot;
 pub mod report;
-pub mod responder;
 pub mod sink;
 pub mod sys;
 pub mod wal;

@@ -7,5 +7,4 @@ mod node;
 mod process;
 
 pub use node::{IntakePlan, Node, NodePlan, SinkPlan, get};
-pub(crate) use process::named_threads_time;
 pub use process::{Child, ChildError, ThreadTimes, cpu_time, thread_times};

@@ -217,12 +217,7 @@ impl NodePlan {
         let begun = Instant::now();
         let core = (self.cores.len() == 1 && !self.is_floating).then(|| self.cores[0]);
         let mut child = Child::start(command, "ankusa", core)?;
-        let has_tls = self
-            .env
-            .iter()
-            .any(|(name, _)| name == "ANKUSA_HTTP_TLS_CERT");
-        let plain = if has_tls { admin } else { ingest };
-        let boot = node::wait_ready(&mut child.inner, plain, timeout, |_| false);
+        let boot = node::wait_ready(&mut child.inner, ingest, timeout, |_| false);
         let what = "ankusa".to_owned();
         match boot.map_err(io("waiting for the node"))? {
             Boot::Ready => Ok(Node {
@@ -272,18 +267,9 @@ impl Node {
 
     /// Resident memory in bytes.
     pub fn resident_bytes(&self) -> u64 {
-        self.status_bytes("VmRSS:")
-    }
-
-    /// Peak resident memory in bytes.
-    pub(crate) fn peak_bytes(&self) -> u64 {
-        self.status_bytes("VmHWM:")
-    }
-
-    fn status_bytes(&self, field: &str) -> u64 {
         crate::hostfacts::read(format!("/proc/{}/status", self.pid()))
             .lines()
-            .find_map(|line| line.strip_prefix(field))
+            .find_map(|line| line.strip_prefix("VmRSS:"))
             .and_then(|rest| rest.trim().split(' ').next()?.parse::<u64>().ok())
             .map_or(0, |kb| kb * 1024)
     }

@@ -190,7 +190,7 @@ pub fn thread_times(pid: u32) -> ThreadTimes {
 }
 
 /// The CPU time of the running threads whose names start with one of `prefixes`.
-pub(crate) fn named_threads_time(pid: u32, prefixes: &[&str]) -> Duration {
+fn named_threads_time(pid: u32, prefixes: &[&str]) -> Duration {
     let mut time = Duration::ZERO;
     for task in std::fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()

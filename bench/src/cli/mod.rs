@@ -37,39 +37,22 @@ enum Command {
     Report(crate::pipeline::page::ReportArgs),
     /// Lose a host in dual mode; measure missing and repeated hooks, and the time of the recovery
     HostLoss(crate::pipeline::host_loss::HostLossArgs),
-    /// Measure the load generator's maximum rate against a minimal server
-    Ceiling(crate::ceiling::CeilingArgs),
-    /// Measure the HTTP server alone, responding 201 without storing
-    Http(crate::http::HttpArgs),
     /// Measure acked hooks per second, compared with the HTTP server alone
     Ingest(crate::ingest::IngestArgs),
     /// Compare dual mode with disk mode and with Kafka's producer benchmark
     Intake(crate::intake::IntakeArgs),
-    /// Measure the intake log in a bucket: latency, writes, CPU time and replay
-    Bucket(crate::intake::bucket::BucketArgs),
-    /// Count the hooks that short faults of a bucket refuse
-    BucketFaults(crate::intake::bucket_faults::FaultArgs),
     /// Compare the latency of a single request with the device's sync time
     Lone(crate::lone::LoneArgs),
-    /// Measure how fast a backlog drains to an HTTP sink during ingest
-    Deliver(crate::deliver::DeliverArgs),
     /// Compare concurrency limits on a consumer with a fixed number of workers
     Concurrency(crate::concurrency::ConcurrencyArgs),
     /// Compare the WAL of one shard with raw device writes
     Wal(crate::wal::WalArgs),
     /// Measure resident memory per undelivered hook and per dedupe key
     Memory(crate::memory::MemoryArgs),
-    /// Measure startup time with a backlog of undelivered hooks
-    Boot(crate::boot::BootArgs),
     /// Compare durable writes with Redis, PostgreSQL and NATS JetStream
     Peers(crate::peers::PeersArgs),
     /// Run wal, ingest, lone and intake; exit 1 when a result misses its threshold
     Gate(crate::gate::GateArgs),
-    /// Measure the cost of a new build, of fleet dedupe or of a running backup
-    Overhead(crate::overhead::OverheadArgs),
-    /// (internal) A minimal HTTP server
-    #[command(hide = true)]
-    Responder,
     /// (internal) The node's HTTP server without storage
     #[command(hide = true)]
     Bare {
@@ -97,23 +80,15 @@ pub fn main() -> ExitCode {
         Command::Pipeline(args) => crate::pipeline::run(&args),
         Command::Report(args) => crate::pipeline::page::run(&args),
         Command::HostLoss(args) => crate::pipeline::host_loss::run(&args),
-        Command::Ceiling(args) => crate::ceiling::run(&args),
-        Command::Http(args) => crate::http::run(&args),
         Command::Ingest(args) => crate::ingest::run(&args),
         Command::Intake(args) => crate::intake::run(&args),
-        Command::Bucket(args) => crate::intake::bucket::run(&args),
-        Command::BucketFaults(args) => crate::intake::bucket_faults::run(&args),
         Command::Lone(args) => crate::lone::run(&args),
-        Command::Deliver(args) => crate::deliver::run(&args),
         Command::Concurrency(args) => crate::concurrency::run(&args),
         Command::Wal(args) => crate::wal::run(&args),
         Command::Memory(args) => crate::memory::run(&args),
-        Command::Boot(args) => crate::boot::run(&args),
         Command::Peers(args) => crate::peers::run(&args),
-        Command::Overhead(args) => crate::overhead::run(&args),
         Command::Gate(args) => crate::gate::run(&args),
         Command::Bare { core } => crate::bare::serve(core),
-        Command::Responder => crate::responder::serve().map_err(anyhow::Error::from),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -17,7 +17,6 @@ use serde_json::json;
 use crate::args::{BenchArgs, NodeArgs};
 use crate::child::{Node, SinkPlan};
 use crate::hostfacts;
-use crate::http::start_bare;
 use crate::measure::{Measured, Subject, device_of, measure, pooled_p99_us};
 use crate::report::{Figure, Report, number};
 use crate::sink::Sink;
@@ -27,6 +26,8 @@ pub use grow::{await_distinct, fill_count, grow, slot_files};
 
 /// How long a node may take to become ready.
 pub const READY_PATIENCE: Duration = Duration::from_secs(60);
+/// The same for a node that has many hooks to load.
+pub(crate) const BOOT_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Options of `ingest`.
 #[derive(Args, Clone, Debug)]
@@ -86,7 +87,7 @@ pub fn bench(args: &IngestArgs) -> anyhow::Result<Report> {
         report.extra("grown_slots", json!(grown));
     }
     let slots_before = slot_files(&plan.shard_dir());
-    let (_bare, http) = start_bare(bench.server_core)?;
+    let (_bare, http) = crate::bare::start(bench.server_core)?;
     let sink = if args.deliver {
         Some(Sink::start(Some(bench.load_core))?)
     } else {

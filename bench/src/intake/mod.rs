@@ -12,8 +12,6 @@
 //! including those of the log and the Kafka client, are not pinned.
 
 mod adapter;
-pub(crate) mod bucket;
-pub(crate) mod bucket_faults;
 mod confirm;
 mod latency;
 mod producer;

@@ -12,10 +12,9 @@ use serde_json::json;
 use super::IntakeArgs;
 use super::rig::{BROKERS, Brokers};
 use crate::args::fresh_dir;
-use crate::boot::BOOT_PATIENCE;
 use crate::child::IntakePlan;
 use crate::hostfacts::busy_mark;
-use crate::ingest::{READY_PATIENCE, fill_count};
+use crate::ingest::{BOOT_PATIENCE, READY_PATIENCE, fill_count};
 use crate::report::{Figure, Report, number, text};
 
 const RATE_MIN: f64 = 100_000.0;

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::server::Server;
-use crate::boot::BOOT_PATIENCE;
+use crate::ingest::BOOT_PATIENCE;
 
 /// The user and the password.
 pub(crate) const LOGIN: &str = "only-for-a-benchmark";

@@ -17,23 +17,13 @@ const CONNECT: &str =
 
 /// Starts the server with its data in `dir`, and creates the stream.
 pub(crate) fn start(program: &Path, dir: &Path, core: usize) -> anyhow::Result<Peer> {
-    start_with(program, dir, core, "always")
-}
-
-/// Like [`start`], with another `sync_interval`.
-pub(crate) fn start_with(
-    program: &Path,
-    dir: &Path,
-    core: usize,
-    sync_interval: &str,
-) -> anyhow::Result<Peer> {
     make(dir)?;
     let address = free_address()?;
     let config = dir.join("nats.conf");
     std::fs::write(
         &config,
         format!(
-            "listen: \"{address}\"\njetstream {{\n  store_dir: \"{}\"\n  sync_interval: \"{sync_interval}\"\n  max_file_store: 64GB\n}}\n",
+            "listen: \"{address}\"\njetstream {{\n  store_dir: \"{}\"\n  sync_interval: \"always\"\n  max_file_store: 64GB\n}}\n",
             dir.display()
         ),
     )?;
@@ -43,7 +33,7 @@ pub(crate) fn start_with(
     make_stream(address)?;
     Ok(Peer {
         name: "nats",
-        settings: format!("JetStream, file storage, 1 replica, sync_interval {sync_interval}"),
+        settings: "JetStream, file storage, 1 replica, sync_interval always".to_owned(),
         server,
         protocol: Box::new(JetStream),
     })

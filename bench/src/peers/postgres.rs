@@ -135,7 +135,7 @@ fn startup(out: &mut Vec<u8>) {
 }
 
 /// Runs statements that create a table.
-pub(crate) fn execute(address: SocketAddr, sql: &str) -> anyhow::Result<()> {
+fn execute(address: SocketAddr, sql: &str) -> anyhow::Result<()> {
     let mut socket = TcpStream::connect(address)?;
     socket.set_read_timeout(Some(Duration::from_secs(10)))?;
     let mut ask = Vec::new();

@@ -8,13 +8,8 @@ use anyhow::{Result, ensure};
 
 use crate::child::NodePlan;
 
-pub(super) struct Finished {
-    pub(super) seconds: f64,
-    pub(super) output: String,
-}
-
-/// Runs a command of the node's program with its configuration.
-pub(super) fn command(plan: &NodePlan, words: &str) -> Result<Finished> {
+/// Runs a command of the node's program with its configuration, and returns the seconds that it took.
+pub(super) fn command(plan: &NodePlan, words: &str) -> Result<f64> {
     let began = Instant::now();
     let output = Command::new(&plan.program)
         .args(words.split(' '))
@@ -28,8 +23,5 @@ pub(super) fn command(plan: &NodePlan, words: &str) -> Result<Finished> {
         "`{words}` failed: {}",
         errors.trim()
     );
-    Ok(Finished {
-        seconds: began.elapsed().as_secs_f64(),
-        output: String::from_utf8_lossy(&output.stdout).into_owned(),
-    })
+    Ok(began.elapsed().as_secs_f64())
 }

@@ -27,9 +27,6 @@ pub(super) struct Series {
 }
 
 impl Series {
-    /// The `rate` of a series with one request at a time.
-    pub(super) const LONE: u32 = 0;
-
     pub(super) fn new(name: &str, rate: u32) -> Series {
         Series {
             name: name.to_owned(),
@@ -40,10 +37,7 @@ impl Series {
     }
 
     pub(super) fn title(&self, label: &str) -> String {
-        match self.rate {
-            Series::LONE => format!("{label} lone hook, {}", self.name),
-            rate => format!("{label} {rate}/s, {}", self.name),
-        }
+        format!("{label} {}/s, {}", self.rate, self.name)
     }
 
     /// A percentile of each round, in milliseconds.

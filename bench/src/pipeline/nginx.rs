@@ -17,25 +17,14 @@ pub(super) struct Nginx {
 }
 
 impl Nginx {
-    /// Starts a proxy to `upstream`. Without one, it answers 422 at `/reject` and 204 elsewhere.
+    /// Starts a proxy to `upstream`. Without one, it answers 204.
     pub(super) fn start(
         program: &Path,
         dir: &Path,
         core: usize,
         upstream: Option<SocketAddr>,
     ) -> Result<Nginx> {
-        Nginx::with_tls(program, dir, core, upstream, None)
-    }
-
-    /// Like [`Nginx::start`]. With `pem`, a file with a certificate and its key, both sides use TLS.
-    pub(super) fn with_tls(
-        program: &Path,
-        dir: &Path,
-        core: usize,
-        upstream: Option<SocketAddr>,
-        pem: Option<&Path>,
-    ) -> Result<Nginx> {
-        Nginx::launch(program, dir, core, upstream, pem, None)
+        Nginx::launch(program, dir, core, upstream, None)
     }
 
     /// Starts a consumer that also listens on `shared`, together with others.
@@ -45,7 +34,7 @@ impl Nginx {
         core: usize,
         shared: SocketAddr,
     ) -> Result<Nginx> {
-        Nginx::launch(program, dir, core, None, None, Some(shared))
+        Nginx::launch(program, dir, core, None, Some(shared))
     }
 
     fn launch(
@@ -53,21 +42,11 @@ impl Nginx {
         dir: &Path,
         core: usize,
         upstream: Option<SocketAddr>,
-        pem: Option<&Path>,
         shared: Option<SocketAddr>,
     ) -> Result<Nginx> {
         let shared = shared.map_or(String::new(), |address| {
             format!("listen {address} backlog=4096 reuseport;")
         });
-        let (scheme, tls) = match pem {
-            Some(pem) => (
-                "https",
-                format!(
-                    " ssl http2; ssl_protocols TLSv1.3; ssl_certificate {pem:?}; ssl_certificate_key {pem:?}"
-                ),
-            ),
-            None => ("http", String::new()),
-        };
         make(dir)?;
         let address = free_address()?;
         let (upstream, action) = match upstream {
@@ -75,11 +54,9 @@ impl Nginx {
                 format!(
                     "upstream consumer {{ server {to}; keepalive 8192; keepalive_requests 1000000000; }}"
                 ),
-                format!(
-                    "proxy_pass {scheme}://consumer; proxy_http_version 1.1; proxy_set_header Connection '';"
-                ),
+                "proxy_pass http://consumer; proxy_http_version 1.1; proxy_set_header Connection '';",
             ),
-            None => (String::new(), "return 204;".to_owned()),
+            None => (String::new(), "return 204;"),
         };
         let config = format!(
             "daemon off; master_process off; user root; pid nginx.pid; error_log stderr;
@@ -90,10 +67,9 @@ http {{
   proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
   {upstream}
   server {{
-    listen {address} backlog=4096{tls};
+    listen {address} backlog=4096;
     {shared}
     location = /status {{ stub_status; }}
-    location = /reject {{ return 422; }}
     location / {{ {action} }}
   }}
 }}

@@ -253,16 +253,6 @@ impl Running {
             .with_context(|| format!("the node does not report {name}"))
     }
 
-    /// Whether its deliveries go to the consumer.
-    pub(super) fn delivers_by_http(&self) -> bool {
-        match &self.process {
-            Process::Node { setup, .. } => {
-                setup.config["sources"]["demo"]["sinks"][0]["type"] == "http"
-            }
-            Process::Proxy { .. } => true,
-        }
-    }
-
     /// Waits until the node has finished all hooks, unless its sink is paused, and is idle.
     pub(super) fn settle(&self) -> Result<()> {
         let Process::Node { node, setup, .. } = &self.process else {
@@ -277,19 +267,9 @@ impl Running {
 
 /// Sends exactly `hooks` hooks at full speed.
 pub(super) fn fill(subject: &Subject, round: &Round, hooks: u64) -> Result<()> {
-    fill_with(subject, round, hooks, None)
-}
-
-/// Like [`fill`], with these bodies if they are samples.
-pub(super) fn fill_with(
-    subject: &Subject,
-    round: &Round,
-    hooks: u64,
-    bodies: Option<&Bodies>,
-) -> Result<()> {
     let mut plan = closed_loop(subject, round);
     plan.stop = Stop::Count(hooks);
-    let load = measure_with(subject, &plan, bodies.and_then(Bodies::samples))?.load;
+    let load = measure(subject, &plan)?.load;
     ensure!(
         load.acked.len() == hooks,
         "{} refused hooks: {:?}",

@@ -3,24 +3,19 @@
 
 use std::time::Instant;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 
 use super::ratio;
-use super::rig::{Rig, Running, check, closed_loop, drain, fill, wait_for};
+use super::rig::{Rig, Running, check, closed_loop, wait_for};
 use crate::child::cpu_time;
 use crate::measure::{Measured, Round};
 use crate::report::{Report, Summary, number};
-
-/// Hooks per subject in [`cpu_together`], for each second of `--duration`.
-const TOGETHER_HOOKS_PER_S: f64 = 10_000.0;
 
 /// The rounds of one subject.
 #[derive(Clone, Default)]
 pub(super) struct Rounds {
     pub(super) rate: Vec<f64>,
     pub(super) cpu_us: Vec<f64>,
-    /// Seconds from the last delivery until the subject was idle.
-    pub(super) settle_s: Vec<f64>,
 }
 
 /// Returns the node's median rate for each of `--bodies`.
@@ -88,9 +83,7 @@ pub(super) fn alternate_with(
                 },
             )?;
             check(report, &name, &measured)?;
-            let delivered = Instant::now();
             running.settle()?;
-            rounds.settle_s.push(delivered.elapsed().as_secs_f64());
             let cpu = cpu_time(running.subject.pid)?.saturating_sub(cpu);
             rounds
                 .cpu_us
@@ -110,49 +103,14 @@ pub(super) fn alternate_with(
     Ok(all)
 }
 
-/// Gives all subjects the same number of hooks at the same time, and returns the CPU time of each by
-/// round. Changes in the host's speed affect them equally, so small differences become visible.
-pub(super) fn cpu_together(rig: &Rig<'_>, subjects: &[Running]) -> Result<Vec<Vec<f64>>> {
-    let cpu = || subjects.iter().map(|running| cpu_time(running.subject.pid));
-    let mut all = vec![Vec::new(); subjects.len()];
-    for round in rig.rounds() {
-        let hooks = (round.duration.as_secs_f64() * TOGETHER_HOOKS_PER_S).ceil() as u64;
-        let by_http = subjects.iter().filter(|running| running.delivers_by_http());
-        let expected = rig.consumer.received()? + hooks * by_http.count() as u64;
-        let before: Vec<_> = cpu().collect();
-        std::thread::scope(|scope| {
-            let threads: Vec<_> = subjects
-                .iter()
-                .map(|Running { subject, .. }| scope.spawn(move || fill(subject, &round, hooks)))
-                .collect();
-            threads.into_iter().try_for_each(|thread| {
-                thread
-                    .join()
-                    .map_err(|_| anyhow!("a load thread panicked"))?
-            })
-        })?;
-        // Polling a node instead would add to its CPU time.
-        wait_for("deliveries", || Ok(rig.consumer.received()? >= expected))?;
-        subjects.iter().try_for_each(Running::settle)?;
-        for ((rounds, after), before) in all.iter_mut().zip(cpu()).zip(before) {
-            rounds.push(after?.saturating_sub(before?).as_secs_f64());
-        }
-    }
-    Ok(all)
-}
-
 /// Sends one round of load and waits for its deliveries. Returns their rate with the measurement.
 pub(super) fn deliver(rig: &Rig<'_>, running: &Running, round: &Round) -> Result<(Measured, f64)> {
     let before = rig.consumer.received()?;
     let start = Instant::now();
     let measured = running.measure(&closed_loop(&running.subject, round))?;
     let hooks = measured.load.acked.len();
-    if running.delivers_by_http() {
-        wait_for("deliveries", || {
-            Ok(rig.consumer.received()? >= before + hooks)
-        })?;
-    } else {
-        drain(running.node()?)?;
-    }
+    wait_for("deliveries", || {
+        Ok(rig.consumer.received()? >= before + hooks)
+    })?;
     Ok((measured, hooks as f64 / start.elapsed().as_secs_f64()))
 }

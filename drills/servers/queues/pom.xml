@@ -1,4 +1,4 @@
-<!-- ElasticMQ, for the tests and benchmarks of the SQS and pull sinks. -->
+<!-- ElasticMQ, for the tests of the SQS and pull sinks. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>ankusa</groupId>

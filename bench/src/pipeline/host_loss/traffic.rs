@@ -11,7 +11,7 @@ use crate::child::Node;
 use crate::ingest::node_subject;
 use crate::load::{LoadPlan, Stop, acked_ids};
 use crate::measure::{Measured, Round, Subject, measure_with};
-use crate::pipeline::command::{Finished, command};
+use crate::pipeline::command::command;
 use crate::pipeline::rig::{Setup, TIMEOUT, check, open_loop};
 use crate::report::Report;
 
@@ -92,12 +92,12 @@ impl<'a> Traffic<'a> {
         self.warn_if_slow(report, "after the backup began", &measured);
         Ok(BeforeLoss {
             rate: measured.load.rate(),
-            backup_seconds: backup.seconds,
+            backup_seconds: backup,
         })
     }
 
     /// The age counts from the end of the command, because the backup can have the state of any moment until then.
-    fn take_backup_and_let_it_age(&self, node: &Node) -> Result<Finished> {
+    fn take_backup_and_let_it_age(&self, node: &Node) -> Result<f64> {
         let backups = || {
             let count = node.metric("ankusa_backup_runs_total", "ok");
             count.context("the node does not report its backups")

@@ -1,15 +1,15 @@
 //! The user-space instructions of the whole job per hook. Unlike a time, the count varies little on a busy host.
 
 mod callgrind;
+mod traffic;
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::features::{ARCHIVE_ROLL_MS, Feature, enable};
+use super::features::{ARCHIVE_ROLL_MS, enable_archive, enable_log_in_directory};
 use super::rig::{PROVIDER_SECRET, Rig, Running, Setup, fill, wait_for};
-use super::shapes::{Shape, traffic::Traffic};
 use crate::report::Report;
 use callgrind::{Callgrind, Counts};
 
@@ -62,9 +62,13 @@ fn count(rig: &Rig<'_>, mut setup: Setup, is_production: bool) -> Result<(Counts
     setup.config["sources"]["demo"] =
         json!({ "provider": "github", "secret": PROVIDER_SECRET, "sinks": [sink] });
     if is_production {
-        enable(Feature::Production, &mut setup)?;
+        enable_archive(&mut setup);
+        enable_log_in_directory(&mut setup)?;
+        setup.sink()["sign_as"] = json!("provider");
+        setup.sink()["secret"] = json!(PROVIDER_SECRET);
         setup.sink()["when"] = json!("body['items'][50].state == 'open'");
         let source = &mut setup.config["sources"]["demo"];
+        source["on_no_match"] = json!("discard");
         source["group_by"] = json!("body['items'][50].state");
         source["index"] = json!({ "id": "body['items'][0].id", "sha": "body['items'][50].sha" });
     }
@@ -85,9 +89,12 @@ fn deliver(rig: &Rig<'_>, running: &Running, is_production: bool, scale: u64) ->
     let before = rig.consumer.received()?;
     let hooks = if is_production {
         let duration = Duration::from_secs_f64((scale * PRODUCTION_HOOKS) as f64 / PRODUCTION_RATE);
-        let traffic = Traffic::start(Shape::Production, None, bench.load_core)?;
-        let acks = traffic.send_at(running.subject.address, duration, PRODUCTION_RATE, 8_000)?;
-        acks.len() as u64
+        traffic::send(
+            running.subject.address,
+            duration,
+            PRODUCTION_RATE,
+            bench.load_core,
+        )?
     } else {
         fill(
             &running.subject,

@@ -18,7 +18,6 @@ use super::cluster::{TIMEOUT, Topic};
 use super::{BARE, records};
 use crate::load::{LoadPlan, Stop, new_histogram};
 use crate::measure::Round;
-use crate::pipeline::latency::Series;
 use crate::pipeline::rig::{Rig, Running, closed_loop};
 use crate::report::Report;
 use crate::sys;
@@ -163,9 +162,6 @@ impl BareProducer {
                     Ok(_) => {}
                     Err(error) => report.warn(format!("{BARE}: {error}")),
                 }
-            }
-            if rate == Series::LONE {
-                due = Instant::now();
             }
         }
         Ok(latencies)

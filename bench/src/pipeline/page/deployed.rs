@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::load::{LoadPlan, Scheme};
 use crate::measure::{Measured, Round, measure_with};
 use crate::peers::server::free_address;
-use crate::pipeline::features::{Feature, enable, enable_log_in_directory};
+use crate::pipeline::features::{enable_archive, enable_log_in_directory};
 use crate::pipeline::kafka::{Cluster, Topic};
 use crate::pipeline::nginx::Nginx;
 use crate::pipeline::rig::{self, PROVIDER_SECRET, Rig, Running, Setup, wait_for};
@@ -185,7 +185,7 @@ fn setup(rig: &Rig<'_>, name: &str, cpus: &[usize], sink: SocketAddr) -> Result<
     }
     setup.config["sources"]["demo"] = source;
     setup.config["dispatch"] = json!({ "concurrency": "auto" });
-    enable(Feature::Archive, &mut setup)?;
+    enable_archive(&mut setup);
     Ok(setup)
 }
 

@@ -33,22 +33,10 @@ const HANG: Duration = Duration::from_secs(35);
 pub(super) enum Case {
     /// All brokers hang for 35 seconds
     KafkaHang,
-    /// PostgreSQL hangs for 35 seconds
-    PostgresHang,
-    /// Redis hangs for 35 seconds
-    RedisHang,
-    /// NATS hangs for 35 seconds
-    NatsHang,
     /// An HTTP consumer hangs for 35 seconds
     HttpHang,
-    /// Packets to the brokers are dropped for 60 seconds
-    KafkaDrop,
-    /// Packets to Redis are dropped for 60 seconds
-    RedisDrop,
     /// An HTTP consumer answers 502 for two seconds
     HttpErrors,
-    /// The partition's leader hangs for 35 seconds
-    KafkaLeader,
 }
 
 impl Case {
@@ -59,9 +47,8 @@ impl Case {
 
     fn duration(self) -> Duration {
         match self {
-            Case::KafkaDrop | Case::RedisDrop => Duration::from_secs(60),
             Case::HttpErrors => Duration::from_secs(2),
-            _ => HANG,
+            Case::KafkaHang | Case::HttpHang => HANG,
         }
     }
 }
@@ -69,7 +56,7 @@ impl Case {
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Result<()> {
     let mut curves = Vec::new();
     for &case in &args.faults {
-        let destination = Destination::start(rig, args, case)?;
+        let destination = Destination::start(args, case)?;
         let subjects = start_nodes(rig, &destination)?;
         let timelines = under_load(rig, report, &subjects, || {
             follow(&subjects, &destination, case, args)

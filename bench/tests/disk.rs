@@ -18,6 +18,7 @@ fn io_path_of_wal(name: &str, prepare: impl FnOnce(&mut Command)) -> String {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
     let mut command = Command::new(env!("CARGO_BIN_EXE_ankusa-bench"));
     command.args([
+        "dev",
         "wal",
         "--groups",
         "4k",

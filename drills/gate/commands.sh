@@ -149,7 +149,7 @@ full_soak() {
 
 count_instructions() {
   cargo build --release --locked --package=ankusa-{engine,bench} &&
-    EXPECTED_IO_BACKEND=epoll target/release/ankusa-bench pipeline --parts instructions --data target/bench-data --out $logs/instructions
+    EXPECTED_IO_BACKEND=epoll target/release/ankusa-bench dev pipeline --parts instructions --data target/bench-data --out $logs/instructions
 }
 
 quick_build() {

@@ -3,6 +3,7 @@
 //! An option's help names its unit. An unknown or repeated flag is an error. The exit code is 0 on success, 1
 //! on failure (including a missed `gate` threshold) and 64 on a usage error.
 
+mod dev;
 mod load;
 
 use std::process::ExitCode;
@@ -28,31 +29,14 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Measure this host and write one HTML page with plots
+    Report(Box<crate::pipeline::page::ReportArgs>),
     /// Send load to a running server: closed loop, or open loop at a constant rate
     #[command(after_help = "Example: ankusa-bench load http://127.0.0.1:4000/webhooks/demo")]
-    Load(LoadArgs),
-    /// Measure verification, dedupe, commit and delivery together, compared with nginx
-    Pipeline(crate::pipeline::PipelineArgs),
-    /// Measure this host and write one HTML page with plots
-    Report(crate::pipeline::page::ReportArgs),
-    /// Lose a host in dual mode; measure missing and repeated hooks, and the time of the recovery
-    HostLoss(crate::pipeline::host_loss::HostLossArgs),
-    /// Measure acked hooks per second, compared with the HTTP server alone
-    Ingest(crate::ingest::IngestArgs),
-    /// Compare dual mode with disk mode and with Kafka's producer benchmark
-    Intake(crate::intake::IntakeArgs),
-    /// Compare the latency of a single request with the device's sync time
-    Lone(crate::lone::LoneArgs),
-    /// Compare concurrency limits on a consumer with a fixed number of workers
-    Concurrency(crate::concurrency::ConcurrencyArgs),
-    /// Compare the WAL of one shard with raw device writes
-    Wal(crate::wal::WalArgs),
-    /// Measure resident memory per undelivered hook and per dedupe key
-    Memory(crate::memory::MemoryArgs),
-    /// Compare durable writes with Redis, PostgreSQL and NATS JetStream
-    Peers(crate::peers::PeersArgs),
-    /// Run wal, ingest, lone and intake; exit 1 when a result misses its threshold
-    Gate(crate::gate::GateArgs),
+    Load(Box<LoadArgs>),
+    /// Benchmarks for contributors
+    #[command(subcommand)]
+    Dev(Box<dev::DevCommand>),
     /// (internal) The node's HTTP server without storage
     #[command(hide = true)]
     Bare {
@@ -77,17 +61,8 @@ pub fn main() -> ExitCode {
     };
     let result = match cli.command {
         Command::Load(args) => load::run(&args),
-        Command::Pipeline(args) => crate::pipeline::run(&args),
         Command::Report(args) => crate::pipeline::page::run(&args),
-        Command::HostLoss(args) => crate::pipeline::host_loss::run(&args),
-        Command::Ingest(args) => crate::ingest::run(&args),
-        Command::Intake(args) => crate::intake::run(&args),
-        Command::Lone(args) => crate::lone::run(&args),
-        Command::Concurrency(args) => crate::concurrency::run(&args),
-        Command::Wal(args) => crate::wal::run(&args),
-        Command::Memory(args) => crate::memory::run(&args),
-        Command::Peers(args) => crate::peers::run(&args),
-        Command::Gate(args) => crate::gate::run(&args),
+        Command::Dev(command) => dev::run(*command),
         Command::Bare { core } => crate::bare::serve(core),
     };
     match result {

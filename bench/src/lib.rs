@@ -1,6 +1,7 @@
 //! The load generator and the benchmarks behind the figures in `docs/internals/benchmarks.md`.
 //!
-//! Each benchmark is a module named after its command. They share the HTTP client (`load`), minimal servers
+//! `sizing` is the command `report`, and each other benchmark is a module named after its command.
+//! They share the HTTP client (`load`), minimal servers
 //! (`bare`, `sink`), child processes (`child`), the host description (`hostfacts`) and the output
 //! (`report`, `plot`).
 //!
@@ -32,6 +33,7 @@ mod pipeline;
 pub mod plot;
 pub mod report;
 pub mod sink;
+mod sizing;
 pub mod sys;
 pub mod wal;
 

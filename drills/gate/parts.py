@@ -167,7 +167,7 @@ SERVERS = Lane([
          needs="helm kube-apiserver", paths="engine/packaging/chart/|drills/packages/chart|docs/examples/kubernetes|docs/operate/install"),
     Part("console", SECOND, f"drills/console/run test {BINARY}", needs="chromium node npm", paths=ADMIN),
     Part("manual on Kafka", SECOND, "some_tests python3 -B drills/manual/on_kafka.py --verbose",
-         needs="kafka nginx", paths=f"{INTAKE}|README|docs/examples/lose|drills/(README|kafka|manual/on_kafka)|bench/src/pipeline/"),
+         needs="kafka nginx", paths=f"{INTAKE}|README|docs/examples/lose|drills/(README|kafka|manual/on_kafka)|bench/src/(sizing|pipeline/kafka)/"),
     Part("tests on Kafka", SECOND, "ANKUSA_KAFKA=$PWD/drills/kafka RUST_TEST_THREADS=1 run_tests", ignored("with_kafka"),
          needs="kafka kafka-python", paths=f"{INTAKE}|drills/kafka|engine/(cli/src/init/topic|delivery/src/sinks/broker)|.*with_kafka"),
 ])

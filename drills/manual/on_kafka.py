@@ -1,5 +1,6 @@
 """Follows the README and "Qualify a server" on the brokers of drills/kafka, which must be up."""
 
+import json
 import os
 import subprocess
 import unittest
@@ -25,7 +26,7 @@ def topics() -> set[str]:
 
 def report(directory: Path, options: str, password: str = "secret") -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [BINARY.with_name("ankusa-bench"), *f"report --out . {BRIEFLY} {options}".split()],
+        [BINARY.with_name("ankusa-bench"), *f"report --out . {options}".split()],
         cwd=directory,
         env={"PATH": os.environ["PATH"], "KAFKA_PASSWORD": password},
         capture_output=True,
@@ -63,19 +64,26 @@ class OnKafka(unittest.TestCase):
     def test_the_report_deletes_its_own_topics(self) -> None:
         before = topics()
         with scratch_directory() as directory:
-            result = report(directory, f"--kafka {BROKER}")
+            result = report(directory, f"{BRIEFLY} --kafka {BROKER}")
             self.assertEqual(result.returncode, 0, result.stderr)
             page = (directory / "index.html").read_text()
-        self.assertRegex(page, r"(?s)Conclusions.*disk, with default settings.*Kafka, with default settings.*bare producer")
-        self.assertRegex(page, r"(?s)Kafka, with the settings of init: choose node\.cores 1.*by number of cores.*<svg.*Publish")
+        self.assertRegex(page, r"(?s)No target.*<svg.*<td>Kafka<td>1<.*<td>disk<td>1<.*each replica stored [\d,]+ bytes")
         self.assertEqual(topics(), before)
+
+    def test_a_hold_without_a_backup_recommends_nothing(self) -> None:
+        with scratch_directory() as directory:
+            result = report(directory, f"--rate 50 --p99 10s --hold 5s --kafka {BROKER}")
+            self.assertEqual(result.returncode, 3, result.stdout + result.stderr)
+            sizing = json.loads((directory / "report.json").read_text())["more"]["sizing"]
+        self.assertEqual((sizing["verdict"], sizing["cores"]), ("unknown", None))
+        self.assertGreater(sizing["trials"][0]["samples"][-1]["waits"]["intake_log_s"], 0)
 
     def test_the_report_logs_in_and_takes_only_an_empty_topic(self) -> None:
         name = f"qualify-{os.getpid()}"
         kafka(f"topic create {name} 2")
         self.addCleanup(kafka, f"topic delete {name}")
         login = (
-            f"--kafka {SECURE_BROKER} --ssl-ca tls/ca.crt --ssl-cert tls/client.crt --ssl-key tls/client.key "
+            f"{BRIEFLY} --kafka {SECURE_BROKER} --ssl-ca tls/ca.crt --ssl-cert tls/client.crt --ssl-key tls/client.key "
             "--sasl scram_sha_512 --sasl-username ankusa --rates 50"
         )
         with scratch_directory() as directory:

@@ -10,6 +10,7 @@ use clap::Args;
 
 use crate::measure::Round;
 
+pub(crate) use node::program;
 pub use node::{NodeArgs, fresh_dir};
 pub(crate) use sync::{sync_mode, sync_parser};
 pub use units::{parse_duration, parse_size};

@@ -56,21 +56,26 @@ impl NodeArgs {
     }
 
     pub(crate) fn program(&self) -> anyhow::Result<PathBuf> {
-        let program = match &self.ankusa {
-            Some(path) => path.clone(),
-            None => std::env::current_exe()
-                .context("locating this executable")?
-                .with_file_name("ankusa"),
-        };
-        if !program.is_file() {
-            bail!(
-                "{} does not exist: build it with `cargo build --release -p ankusa-engine`, or \
-                 pass --ankusa",
-                program.display()
-            );
-        }
-        Ok(program)
+        program(self.ankusa.as_deref())
     }
+}
+
+/// The `ankusa` program that an option names, or else the one next to this program.
+pub(crate) fn program(named: Option<&Path>) -> anyhow::Result<PathBuf> {
+    let program = match named {
+        Some(path) => path.to_owned(),
+        None => std::env::current_exe()
+            .context("locating this executable")?
+            .with_file_name("ankusa"),
+    };
+    if !program.is_file() {
+        bail!(
+            "{} does not exist: build it with `cargo build --release -p ankusa-engine`, or \
+                 pass --ankusa",
+            program.display()
+        );
+    }
+    Ok(program)
 }
 
 const MARK: &str = ".ankusa-bench";

@@ -199,16 +199,22 @@ impl NodePlan {
 
     /// Like [`NodePlan::start`], with `yaml` for `sources` and any further top-level keys.
     pub(crate) fn start_with(&self, yaml: &str, timeout: Duration) -> Result<Node, ChildError> {
-        let io = |what: &str| {
-            let what = what.to_owned();
-            move |source| ChildError::Io { what, source }
-        };
         fs::create_dir_all(&self.dir).map_err(io("creating the node's directory"))?;
         let ingest = free_address().map_err(io("finding a free port"))?;
         let admin = free_address().map_err(io("finding a free port"))?;
         let config = self.configuration(ingest.port(), admin.port(), yaml);
         fs::write(self.dir.join(node::CONFIG_FILE), config)
             .map_err(io("writing the node's configuration"))?;
+        self.launch(ingest, admin, timeout)
+    }
+
+    /// Starts the node on the configuration in its directory, which must make it listen on these addresses.
+    pub(crate) fn launch(
+        &self,
+        ingest: SocketAddr,
+        admin: SocketAddr,
+        timeout: Duration,
+    ) -> Result<Node, ChildError> {
         let log = self.dir.join("node.log");
         let mut command =
             node::serve(&self.program, &self.dir, &log).map_err(io("opening the node's log"))?;
@@ -229,7 +235,8 @@ impl NodePlan {
             }),
             Boot::Exited(_) => Err(ChildError::Ended {
                 what,
-                last_line: process::log_tail(&log, 1),
+                // A refused configuration ends with a count, after the lines that name the problems.
+                output: process::log_tail(&log, 3),
             }),
             Boot::Unready(state) | Boot::TimedOut(state) => Err(ChildError::NotReady {
                 what,
@@ -290,4 +297,9 @@ impl Node {
     pub fn data(&self) -> &Path {
         &self.data
     }
+}
+
+fn io(what: &str) -> impl FnOnce(io::Error) -> ChildError {
+    let what = what.to_owned();
+    move |source| ChildError::Io { what, source }
 }

@@ -28,12 +28,12 @@ pub enum ChildError {
         source: io::Error,
     },
     /// The child exited before it was ready.
-    #[error("{what} exited before it was ready: {last_line}")]
+    #[error("{what} exited before it was ready: {output}")]
     Ended {
         /// The child's name.
         what: String,
-        /// The last line of its output.
-        last_line: String,
+        /// The end of its output.
+        output: String,
     },
     /// The child did not become ready in time.
     #[error("{what} was not ready after {after:?}: {state}")]
@@ -109,9 +109,9 @@ impl Child {
     }
 
     fn wait_listening(&mut self) -> Result<SocketAddr, ChildError> {
-        let ended = |last_line: &str| ChildError::Ended {
+        let ended = |output: &str| ChildError::Ended {
             what: self.what.clone(),
-            last_line: last_line.to_owned(),
+            output: output.to_owned(),
         };
         let Some(stdout) = self.inner.stdout.take() else {
             return Err(ended("it has no output"));

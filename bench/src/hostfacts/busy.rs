@@ -4,6 +4,7 @@
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BusyMark {
     idle: u64,
+    interrupts: u64,
     total: u64,
 }
 
@@ -20,6 +21,7 @@ impl BusyMark {
         for cpu in cpus {
             let mark = parse_line(&stat, &format!("cpu{cpu} "));
             sum.idle += mark.idle;
+            sum.interrupts += mark.interrupts;
             sum.total += mark.total;
         }
         sum
@@ -28,6 +30,13 @@ impl BusyMark {
     /// Share of all cores' time that was idle since this mark (0 when nothing can be read).
     pub fn idle_since(&self) -> f64 {
         self.idle_until(busy_mark())
+    }
+
+    /// The share of the time until `later` that programs or the hypervisor used, without interrupts.
+    pub(crate) fn programs_until(&self, later: BusyMark) -> f64 {
+        let used = |mark: &BusyMark| mark.total - mark.idle - mark.interrupts;
+        let total = later.total.saturating_sub(self.total).max(1);
+        used(&later).saturating_sub(used(self)) as f64 / total as f64
     }
 
     pub(crate) fn idle_until(&self, later: BusyMark) -> f64 {
@@ -57,6 +66,7 @@ fn parse_line(stat: &str, prefix: &str) -> BusyMark {
     // The columns are user, nice, system, idle, iowait, irq, softirq and steal. iowait counts as idle.
     BusyMark {
         idle: ticks.get(3).unwrap_or(&0) + ticks.get(4).unwrap_or(&0),
+        interrupts: ticks.get(5).unwrap_or(&0) + ticks.get(6).unwrap_or(&0),
         total: ticks.iter().sum(),
     }
 }
@@ -64,6 +74,12 @@ fn parse_line(stat: &str, prefix: &str) -> BusyMark {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stolen_time_counts_as_another_program_and_interrupts_do_not() {
+        let after = parse("cpu  10 0 10 30 10 10 10 20 0 0\n");
+        assert_eq!(BusyMark::default().programs_until(after), 0.4);
+    }
 
     #[test]
     fn waiting_for_the_disk_counts_as_idle() {

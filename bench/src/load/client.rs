@@ -17,6 +17,7 @@ use super::response::{json_text, json_true};
 use super::samples::Samples;
 use super::schedule::Schedule;
 use super::tally::LoadResult;
+use super::timeline::Timeline;
 use crate::sys::{self, Epoll, Interest};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,6 +42,7 @@ pub(crate) fn run_with(
     sys::precise_timers();
     let mut client = Client::new(plan, samples)?;
     client.connect_all()?;
+    probe.connected();
     client.run(probe)?;
     Ok(client.tally)
 }
@@ -51,6 +53,8 @@ struct Client<'p> {
     epoll: Epoll,
     connections: Vec<Connection>,
     idle: VecDeque<usize>,
+    /// When a connection last became idle while no other was.
+    has_idle_since: Instant,
     in_flight_count: usize,
     dead_count: usize,
     tally: LoadResult,
@@ -81,9 +85,13 @@ impl<'p> Client<'p> {
             epoll: Epoll::new(512).map_err(io_error("creating the poller"))?,
             connections: (0..plan.connections).map(|_| Connection::new()).collect(),
             idle: VecDeque::with_capacity(plan.connections),
+            has_idle_since: now,
             in_flight_count: 0,
             dead_count: 0,
-            tally: LoadResult::empty(),
+            tally: LoadResult {
+                timeline: plan.has_timeline.then(Timeline::default),
+                ..LoadResult::empty()
+            },
             ledger,
             schedule: match plan.pace {
                 Pace::Closed => None,
@@ -115,8 +123,15 @@ impl<'p> Client<'p> {
         if let Some(stream) = &connection.stream {
             self.epoll.add(stream, index as u64, Interest::Read)?;
         }
-        self.idle.push_back(index);
+        self.make_idle(index);
         Ok(())
+    }
+
+    fn make_idle(&mut self, index: usize) {
+        if self.idle.is_empty() && self.plan.has_timeline {
+            self.has_idle_since = Instant::now();
+        }
+        self.idle.push_back(index);
     }
 
     fn run(&mut self, probe: &mut dyn Probe) -> Result<(), LoadError> {
@@ -255,6 +270,12 @@ impl<'p> Client<'p> {
         if measured {
             self.measured_sent += 1;
             self.tally.sent += 1;
+            if let Some(timeline) = &mut self.tally.timeline {
+                let lateness = intended.max(self.has_idle_since).elapsed();
+                timeline
+                    .lateness
+                    .saturating_record(lateness.as_micros() as u64);
+            }
         }
         let sent_unix_us = if self.ledger.is_some() {
             sys::unix_us()
@@ -335,7 +356,7 @@ impl<'p> Client<'p> {
                 if reopen {
                     self.reopen(index, now);
                 } else {
-                    self.idle.push_back(index);
+                    self.make_idle(index);
                 }
                 self.pump(now);
                 Ok(())
@@ -388,6 +409,9 @@ impl<'p> Client<'p> {
             self.tally.count(status, word);
             if status != 0 {
                 self.tally.latency(status, latency);
+            }
+            if let (200..300, Some(timeline)) = (status, &mut self.tally.timeline) {
+                timeline.acked(request.intended - self.window_from, latency);
             }
         }
         if (200..300).contains(&status)

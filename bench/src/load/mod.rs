@@ -15,6 +15,7 @@ mod samples;
 mod schedule;
 pub(crate) mod sign;
 mod tally;
+mod timeline;
 mod webhooks;
 
 #[cfg(test)]
@@ -33,3 +34,4 @@ pub use schedule::Schedule;
 pub use sign::{Scheme, Signer};
 pub(crate) use tally::pooled_us;
 pub use tally::{LATENCY_NS_MAX, LoadResult, Outcome, new_histogram};
+pub use timeline::Timeline;

@@ -69,6 +69,8 @@ pub struct LoadPlan {
     pub reconnect_after: Option<Duration>,
     /// Where to write the ledger of (id, sha256, status, time).
     pub ledger: Option<PathBuf>,
+    /// Whether the result gets a [`Timeline`](super::Timeline), which grows with the length of the run.
+    pub has_timeline: bool,
     /// The core to pin the thread to.
     pub core: Option<usize>,
     /// A number unique to the run, part of every body and key.
@@ -93,6 +95,7 @@ impl LoadPlan {
             timeout: Duration::from_secs(30),
             reconnect_after: None,
             ledger: None,
+            has_timeline: false,
             core: None,
             run: fresh_run(),
         }

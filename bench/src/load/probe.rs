@@ -4,6 +4,8 @@ use std::io;
 
 /// Callbacks for the start and end of the measured window. They run on the load thread and must be fast.
 pub trait Probe {
+    /// The connections are open, and the warm-up begins.
+    fn connected(&mut self) {}
     /// The warm-up is over.
     fn window_opens(&mut self) {}
     /// The window is over. Responses to its last requests may still arrive.

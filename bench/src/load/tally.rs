@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
+use super::Timeline;
+
 /// The highest recorded latency, in nanoseconds (two minutes). Longer ones are clamped to it.
 pub const LATENCY_NS_MAX: u64 = 120_000_000_000;
 
@@ -61,6 +63,8 @@ pub struct LoadResult {
     pub generator_busy: f64,
     /// 2xx responses in each second of the window.
     pub per_second: Vec<u64>,
+    /// Present if the plan asks for it.
+    pub timeline: Option<Timeline>,
     /// Connections that were lost or closed, and reopened.
     pub reopened: u64,
     /// Every connection was lost before the end.
@@ -80,6 +84,7 @@ impl LoadResult {
             window: Duration::ZERO,
             generator_busy: 0.0,
             per_second: Vec::new(),
+            timeline: None,
             reopened: 0,
             cut_short: false,
         }

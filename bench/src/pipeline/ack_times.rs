@@ -59,12 +59,6 @@ impl AckTimes {
             .map(|total| (total.count > 0.0).then(|| total.seconds * 1e3 / total.count))
     }
 
-    /// Whether a commit has waited longer for the intake log than for the disk, on average.
-    pub(super) fn is_publish_slower(&self) -> bool {
-        let [.., sync, publish] = self.means_ms();
-        publish > sync
-    }
-
     pub(super) fn has_publishes(&self) -> bool {
         matches!(self.means_ms(), [.., Some(_)])
     }

@@ -12,14 +12,14 @@ const VARIED_BYTES_MIN: usize = 4 << 20;
 
 /// What a load sends.
 #[derive(Clone, Debug)]
-pub(super) enum Bodies {
+pub(crate) enum Bodies {
     /// JSON of this size with a unique ID, filled with letters.
     Filled(usize),
     Samples(Arc<Samples>),
 }
 
 impl Bodies {
-    pub(super) fn parse(text: &str) -> Result<Bodies, String> {
+    pub(crate) fn parse(text: &str) -> Result<Bodies, String> {
         let samples = match (text, parse_size(text)) {
             ("webhooks", _) => Samples::webhooks(),
             (_, Ok(bytes)) => return Ok(Bodies::Filled(bytes)),
@@ -33,14 +33,14 @@ impl Bodies {
         Ok(Bodies::Samples(Arc::new(samples)))
     }
 
-    pub(super) fn mean_bytes(&self) -> usize {
+    pub(crate) fn mean_bytes(&self) -> usize {
         match self {
             Bodies::Filled(bytes) => *bytes,
             Bodies::Samples(samples) => samples.mean_bytes(),
         }
     }
 
-    pub(super) fn samples(&self) -> Option<&Samples> {
+    pub(crate) fn samples(&self) -> Option<&Samples> {
         match self {
             Bodies::Filled(_) => None,
             Bodies::Samples(samples) => Some(samples),
@@ -48,7 +48,7 @@ impl Bodies {
     }
 
     /// Why figures that depend on compression are too good.
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let total = self.samples()?.total_bytes();
         (total < VARIED_BYTES_MIN).then(|| {
             format!("{self} have only {total} bytes, so they repeat within a batch and compress better than real traffic; provide at least 4 MiB")

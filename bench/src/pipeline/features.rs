@@ -6,7 +6,7 @@ use serde_json::json;
 use super::rig::{SINK_SECRET, Setup};
 
 /// A round waits for its last object, so the default interval is too long.
-pub(super) const ARCHIVE_ROLL_MS: u64 = 1_000;
+pub(crate) const ARCHIVE_ROLL_MS: u64 = 1_000;
 
 /// Adds an archive in a directory.
 pub(super) fn enable_archive(setup: &mut Setup) {

@@ -84,11 +84,6 @@ pub(super) fn delivering(rig: &Rig<'_>, report: &mut Report, rates: &[u32]) -> R
     alternate(rig, report, "latency", rig.setups(), rates)
 }
 
-pub(super) fn backlog(rig: &Rig<'_>, report: &mut Report, rates: &[u32]) -> Result<()> {
-    let setups = rig.setups().into_iter().map(Setup::paused).collect();
-    alternate(rig, report, "backlog", setups, &rates[rates.len() - 1..]).map(drop)
-}
-
 fn alternate(
     rig: &Rig<'_>,
     report: &mut Report,

@@ -4,25 +4,24 @@
 //! Each part starts its own nodes and measures its subjects in alternating rounds.
 
 mod ack_times;
-mod bodies;
+pub(crate) mod bodies;
 mod boot;
 mod command;
 pub(crate) mod delay;
 mod distant_minio;
 mod dual;
-mod features;
+pub(crate) mod features;
 pub(crate) mod host_loss;
 mod instructions;
-mod kafka;
+pub(crate) mod kafka;
 mod latency;
 mod modes;
-mod nginx;
+pub(crate) mod nginx;
 mod order;
-pub(crate) mod page;
 mod recovery;
 mod rescue;
 mod results;
-mod rig;
+pub(crate) mod rig;
 mod sharing;
 mod throughput;
 
@@ -72,7 +71,7 @@ impl Part {
     }
 }
 
-/// Options of `pipeline` and `report`.
+/// Options of `pipeline` that its parts share.
 #[derive(Args, Debug)]
 struct CommonArgs {
     #[command(flatten)]

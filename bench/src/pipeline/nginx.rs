@@ -11,8 +11,8 @@ use crate::child::get;
 use crate::peers::server::{Server, free_address, make};
 
 /// One nginx process on one core.
-pub(super) struct Nginx {
-    pub(super) server: Server,
+pub(crate) struct Nginx {
+    pub(crate) server: Server,
     status_requests: Cell<u64>,
 }
 
@@ -28,7 +28,7 @@ impl Nginx {
     }
 
     /// Starts a consumer that also listens on `shared`, together with others.
-    pub(super) fn sharing(
+    pub(crate) fn sharing(
         program: &Path,
         dir: &Path,
         core: usize,
@@ -87,7 +87,7 @@ http {{
     }
 
     /// Requests received so far, without those of this function.
-    pub(super) fn received(&self) -> Result<u64> {
+    pub(crate) fn received(&self) -> Result<u64> {
         let (_, page) = get(self.server.address, "/status")?;
         self.status_requests.set(self.status_requests.get() + 1);
         // The third line is "accepts handled requests".

@@ -17,15 +17,15 @@ use crate::ingest::node_subject;
 use crate::load::{LoadPlan, LoadResult, Pace, Scheme, Stop};
 use crate::measure::{Measured, Round, Subject, measure, measure_with};
 
-pub(super) const SINK_SECRET: &str = "whsec_b25seS1mb3ItYS1iZW5jaG1hcmstMDEyMzQ1Njc4OQ==";
-pub(super) const PROVIDER_SECRET: &str = "only-for-a-benchmark";
+pub(crate) const SINK_SECRET: &str = "whsec_b25seS1mb3ItYS1iZW5jaG1hcmstMDEyMzQ1Njc4OQ==";
+pub(crate) const PROVIDER_SECRET: &str = "only-for-a-benchmark";
 
 /// The names of the subjects that run `--ankusa` and `--baseline`.
 pub(super) const OWN: &str = "ankusa";
 pub(super) const BASELINE: &str = "baseline";
 
 /// Limit of every wait for a node.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What all parts share.
 pub(super) struct Rig<'a> {
@@ -63,7 +63,7 @@ enum Process {
     },
 }
 
-pub(super) struct RemoveOnDrop(pub(super) PathBuf);
+pub(crate) struct RemoveOnDrop(pub(crate) PathBuf);
 
 impl RemoveOnDrop {
     /// An empty directory in `/dev/shm`.
@@ -280,7 +280,7 @@ pub(super) fn fill(subject: &Subject, round: &Round, hooks: u64) -> Result<()> {
 }
 
 /// Waits until the store has no live hook.
-pub(super) fn drain(node: &Node) -> Result<()> {
+pub(crate) fn drain(node: &Node) -> Result<()> {
     wait_for("the backlog to drain", || is_drained(node))
 }
 
@@ -316,7 +316,7 @@ pub(super) fn open_loop(subject: &Subject, round: &Round, rate: u32) -> LoadPlan
 }
 
 /// Polls `is_done` every 5 ms.
-pub(super) fn wait_for(what: &str, is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+pub(crate) fn wait_for(what: &str, is_done: impl FnMut() -> Result<bool>) -> Result<()> {
     poll_every(Duration::from_millis(5), what, is_done)
 }
 
@@ -349,7 +349,15 @@ pub(super) fn check(
     name: &str,
     measured: &Measured,
 ) -> Result<()> {
-    let load = &measured.load;
+    check_load(report, name, &measured.load)
+}
+
+/// Like [`check`], for the result of a generator alone.
+pub(crate) fn check_load(
+    report: &mut crate::report::Report,
+    name: &str,
+    load: &LoadResult,
+) -> Result<()> {
     ensure!(
         !load.acked.is_empty() && !load.cut_short,
         "{name} failed: {:?}",

@@ -155,6 +155,14 @@ impl Report {
         self.extra.insert(key.to_owned(), value);
     }
 
+    pub(crate) fn host(&self) -> &HostFacts {
+        &self.host
+    }
+
+    pub(crate) fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
     /// The figures so far.
     pub fn figures(&self) -> &[Figure] {
         &self.figures

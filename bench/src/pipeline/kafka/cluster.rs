@@ -3,6 +3,7 @@
 //! Invariants: a [`Topic`] was created by this process, or was named by the user and found empty. Only the former
 //! is deleted.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use ankusa_brokers::kafka::{KafkaLog, KafkaSettings};
@@ -22,16 +23,16 @@ const REPLICAS: usize = 3;
 /// The records of an interrupted run expire after an hour.
 const RETENTION_MS: &str = "3600000";
 
-pub(in crate::pipeline) struct Cluster {
+pub(crate) struct Cluster {
     args: KafkaArgs,
     settings: KafkaSettings,
     admin: AdminClient<DefaultClientContext>,
     partitions: u32,
-    pub(in crate::pipeline) replicas: usize,
+    pub(crate) replicas: usize,
 }
 
 /// The intake topic of one node.
-pub(in crate::pipeline) struct Topic<'a> {
+pub(crate) struct Topic<'a> {
     cluster: &'a Cluster,
     pub(super) name: String,
     /// The node's `intake.node_id`.
@@ -56,7 +57,7 @@ fn outcome(results: KafkaResult<Vec<TopicResult>>) -> Result<()> {
 
 impl Cluster {
     /// Fails if the brokers refuse the login, or if the named topic has records.
-    pub(in crate::pipeline) fn connect(args: &KafkaArgs) -> Result<Cluster> {
+    pub(crate) fn connect(args: &KafkaArgs) -> Result<Cluster> {
         let settings = KafkaSettings {
             topic: args.topic.clone().unwrap_or_else(unique_name),
             ..args.settings()?
@@ -110,7 +111,7 @@ impl Cluster {
     }
 
     /// The named topic, or a new one. A node reads its partition when it starts, so a new one saves time.
-    pub(in crate::pipeline) fn topic(&self) -> Result<Topic<'_>> {
+    pub(crate) fn topic(&self) -> Result<Topic<'_>> {
         let node = unique_name();
         if self.args.topic.is_none() {
             self.create(&node).with_context(|| {
@@ -160,6 +161,23 @@ impl Topic<'_> {
             "store": { "type": "local", "root": root },
         });
         Ok(())
+    }
+
+    /// The options with which `ankusa init --dual` puts a node on this topic.
+    pub(crate) fn init_options(&self) -> Result<Vec<OsString>> {
+        let mut options = self.cluster.args.of_init()?;
+        options.extend(["--topic", &self.name, "--node-id", &self.node].map(OsString::from));
+        Ok(options)
+    }
+
+    /// The settings of such a node for which `init` has no option.
+    pub(crate) fn environment(&self) -> [(String, String); 2] {
+        let codec = self.cluster.args.compression().word();
+        [
+            ("ANKUSA_INTAKE_VERIFY_TOPIC", "false"),
+            ("ANKUSA_INTAKE_KAFKA_COMPRESSION", codec),
+        ]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
     }
 
     pub(super) fn partition(&self) -> i32 {

@@ -3,7 +3,7 @@
 mod bare;
 mod cluster;
 mod options;
-pub(super) mod records;
+pub(crate) mod records;
 
 use anyhow::Result;
 
@@ -13,8 +13,8 @@ use super::{dual, ratio};
 use crate::report::Report;
 
 pub(super) use bare::BareProducer;
-pub(super) use cluster::{Cluster, Topic};
-pub(super) use options::KafkaArgs;
+pub(crate) use cluster::{Cluster, Topic};
+pub(crate) use options::KafkaArgs;
 
 /// The name of the bare producer's series.
 pub(super) const BARE: &str = "bare producer";

@@ -1,5 +1,6 @@
 //! The options that describe a cluster, as settings of this program's clients and of a node.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use ankusa_brokers::Compression;
@@ -23,8 +24,8 @@ enum Mechanism {
 /// The options of the measurements on Kafka.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Kafka")]
-pub(in crate::pipeline) struct KafkaArgs {
-    /// Also measure dual mode on these brokers, up to the node's full rate
+pub(crate) struct KafkaArgs {
+    /// Measure dual mode on these brokers
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT", value_parser = parse_broker)]
     pub(super) kafka: Vec<String>,
     /// An empty topic to write to, which is not deleted [default: create temporary topics]
@@ -33,7 +34,7 @@ pub(in crate::pipeline) struct KafkaArgs {
     /// Replicas of a temporary topic [default: 3, or all brokers if there are fewer]
     #[arg(long, value_name = "N", requires = "kafka", conflicts_with = "topic", value_parser = clap::value_parser!(u8).range(1..))]
     pub(super) replicas: Option<u8>,
-    /// The codec of the node and of the bare producer [default: lz4]
+    /// The codec of the node [default: lz4]
     #[arg(long, value_name = "CODEC", requires = "kafka", value_parser = PossibleValuesParser::new(Compression::WORDS))]
     compression: Option<String>,
     /// Use TLS; --ssl-ca and --ssl-cert imply it
@@ -75,7 +76,7 @@ impl KafkaArgs {
         }
     }
 
-    pub(in crate::pipeline) fn has_brokers(&self) -> bool {
+    pub(crate) fn has_brokers(&self) -> bool {
         !self.kafka.is_empty()
     }
 
@@ -123,6 +124,30 @@ impl KafkaArgs {
                 .with_context(|| format!("--sasl needs the password in ${PASSWORD_VARIABLE}"))?,
             token_file: None,
         })
+    }
+
+    /// The same options for `ankusa init`, which runs in another directory.
+    pub(super) fn of_init(&self) -> Result<Vec<OsString>> {
+        let mut options = vec!["--kafka".into(), self.kafka.join(",").into()];
+        if let Some(tls) = self.settings()?.tls {
+            options.push("--ssl".into());
+            for (name, file) in [
+                ("--ssl-ca", tls.ca),
+                ("--ssl-cert", tls.certificate),
+                ("--ssl-key", tls.key),
+            ] {
+                options.extend(file.into_iter().flat_map(|file| [name.into(), file.into()]));
+            }
+        }
+        let mechanism = self
+            .sasl
+            .and_then(|mechanism| mechanism.to_possible_value());
+        if let Some((mechanism, user)) = mechanism.zip(self.sasl_username.as_deref()) {
+            options.extend(
+                ["--sasl", mechanism.get_name(), "--sasl-username", user].map(OsString::from),
+            );
+        }
+        Ok(options)
     }
 
     /// `intake.kafka` of a node. The node inherits the variable, so no file has the password.

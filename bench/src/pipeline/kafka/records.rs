@@ -14,11 +14,11 @@ use super::cluster::{TIMEOUT, Topic};
 const READ_RECORDS_MAX: i64 = 5_000;
 const KEPT_BYTES_MAX: usize = 8 << 20;
 
-pub(in crate::pipeline) struct Records {
+pub(crate) struct Records {
     /// At least one.
     pub(super) kept: Vec<OwnedMessage>,
     /// What one replica stores for a hook. A broker sends its batches as it has stored them.
-    pub(in crate::pipeline) bytes_per_hook: f64,
+    pub(crate) bytes_per_hook: f64,
 }
 
 /// The totals of the client's latest statistics.
@@ -37,7 +37,7 @@ impl ClientContext for Received {
 
 impl ConsumerContext for Received {}
 
-pub(in crate::pipeline) fn newest(topic: &Topic<'_>) -> Result<Records> {
+pub(crate) fn newest(topic: &Topic<'_>) -> Result<Records> {
     let consumer: BaseConsumer<Received> = topic
         .client_config()
         // The client requires a group, but neither joins it nor commits to it.

@@ -230,18 +230,16 @@ impl<'p> Client<'p> {
             self.tally.cut_short = true;
             return true;
         }
+        let end = self.window_to.unwrap_or(now);
+        if now.saturating_duration_since(end) > self.plan.timeout.min(GRACE_MAX) {
+            return true;
+        }
         let next = if self.schedule.is_some() {
             self.next_due
         } else {
             now
         };
-        if !self.sending_is_over(next) {
-            return false;
-        }
-        let end = self.window_to.unwrap_or(now);
-        self.in_flight_count == 0 && (now >= end || self.stopped)
-            || now.saturating_duration_since(end) > self.plan.timeout.min(GRACE_MAX)
-                && self.window_to.is_some()
+        self.sending_is_over(next) && self.in_flight_count == 0 && (now >= end || self.stopped)
     }
 
     /// Sends due requests while there are idle connections.

@@ -167,6 +167,25 @@ fn requests_that_were_never_sent_are_not_acked() {
 }
 
 #[test]
+fn an_open_loop_gives_up_on_a_server_that_stays_behind() {
+    let target = server(|_, mut stream| {
+        while read_request(&mut stream) && stream.write_all(OK).is_ok() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    });
+    let mut plan = plan(target, 0);
+    plan.pace = Pace::Open {
+        rate: 1e6,
+        ramp: Duration::ZERO,
+    };
+    plan.stop = Stop::After(Duration::from_millis(10));
+    plan.timeout = Duration::from_millis(20);
+    let result = run(&plan, &mut NoProbe).unwrap();
+    assert!(result.unsent > 0);
+    assert_eq!(result.sent + result.unsent, 10_000);
+}
+
+#[test]
 fn a_pooled_percentile_shows_a_stall_in_one_round() {
     let rounds = [1000, 1000, 2000].map(|ns| {
         let mut round = super::new_histogram();

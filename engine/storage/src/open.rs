@@ -12,6 +12,7 @@ use ankusa_commit::{Engine, EngineParts};
 use ankusa_intake::{AskError, Class, Expected};
 use ankusa_recovery::{CurrentSource, CurrentSources, NodeState, PortError, Refusal, Stamp, Start};
 use ankusa_wal::data_dir::{Home, StoreFacts};
+use ankusa_wal::disk::WriteCache;
 use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::simple_host::SimpleHost;
@@ -102,6 +103,7 @@ impl Storage {
             store: StoreConfig {
                 store_uuid: facts.uuid.0,
                 hash_key: facts.hash_key.0,
+                sync: WriteCache::of_nearest(&options.dir).sync_mode(None),
                 segment_bytes: options.segment_bytes,
                 min_free_bytes: 2 * options.segment_bytes,
                 dedupe_keys_max: KEYS_MAX as u64,

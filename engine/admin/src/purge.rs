@@ -92,6 +92,7 @@ pub(crate) async fn purge(
     Ok(reply::ok(&DeadLetterPurge {
         purged,
         matched,
+        mismatches: all.iter().map(|done| done.mismatches).sum(),
         next,
     }))
 }

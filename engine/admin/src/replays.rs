@@ -13,7 +13,7 @@ use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::ReplayId;
 use ankusa_events::history::{self, HistoryError, Purpose};
-use ankusa_jobs::replay::job::{self, Kind, Selection};
+use ankusa_jobs::replay::job::{self, Kind, Selection, Sum};
 use ankusa_jobs::replay::runner::Environment;
 use ankusa_jobs::replay::{self, Filter, Part, Pause, ReplayState, Wanted, part_of, restored};
 use ankusa_net::types::{HeaderValue, StatusCode};
@@ -47,6 +47,7 @@ struct Job {
     is_restored: bool,
     has_gap: bool,
     duplicates: u64,
+    mismatches: u64,
     /// The job's part in each shard. The list is never empty.
     parts: Vec<Part>,
 }
@@ -264,6 +265,7 @@ async fn dry_run(
         kind: kind.into(),
         matched: counts.iter().map(|count| count.matched).sum(),
         skipped: counts.iter().map(|count| count.skipped).sum(),
+        mismatches: counts.iter().map(|count| count.mismatches).sum(),
         decisions: counts.iter().map(|count| count.decisions.found).sum(),
         possible_decisions: counts.iter().map(|count| count.decisions.unread).sum(),
         complete: counts.iter().all(|count| count.is_complete),
@@ -401,7 +403,7 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
                         job::error_of(&state, part.id),
                         restored::is_restored(&state, slot, &part),
                         job::has_gap(&state, part.id),
-                        job::duplicates_of(&state, part.id),
+                        [Sum::Duplicates, Sum::Mismatches].map(|sum| sum.of(&state, part.id)),
                     )
                 })
                 .collect()
@@ -412,7 +414,7 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
         }
     });
     let mut jobs: BTreeMap<u64, Job> = BTreeMap::new();
-    for (part, selection, error, is_restored, has_gap, duplicates) in
+    for (part, selection, error, is_restored, has_gap, [duplicates, mismatches]) in
         answers.await?.into_iter().flatten()
     {
         let job = jobs.entry(part.id.0).or_default();
@@ -421,6 +423,7 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
         job.is_restored |= is_restored;
         job.has_gap |= has_gap;
         job.duplicates += duplicates;
+        job.mismatches += mismatches;
         job.parts.push(part);
     }
     jobs.retain(|_, job| job.is_visible_to(who));
@@ -476,9 +479,10 @@ impl Job {
             finished_at: updated_at.filter(|_| state.is_ended()),
             error: self.error.clone(),
             incomplete: self.has_gap,
-            scanned: sum(|p| p.moved + p.skipped),
+            scanned: sum(|p| p.moved + p.skipped) + self.mismatches,
             moved: sum(|p| p.moved).saturating_sub(self.duplicates),
             duplicates: self.duplicates,
+            mismatches: self.mismatches,
             skipped: sum(|p| p.skipped),
             shards: ReplayShards {
                 running: in_state("running"),

@@ -52,12 +52,15 @@ responses! {
         pub error: Option<String>,
         /// True if the search of the job could not examine some hooks, so that it may have missed matches.
         pub incomplete: bool,
-        /// The sum of `moved`, `duplicates` and `skipped`.
+        /// The sum of `moved`, `duplicates`, `mismatches` and `skipped`.
         pub scanned: u64,
         /// The hooks that were queued for delivery.
         pub moved: u64,
         /// The hooks that left the quarantine without a delivery, because their event was already accepted.
         pub duplicates: u64,
+        /// The hooks that were not queued because they are mismatches. A release keeps them as dead letters. For the
+        /// kind `dlq`, only a dry run counts them.
+        pub mismatches: u64,
         /// The selected hooks that the job has left where they are, for example because their sink is no longer
         /// configured.
         pub skipped: u64,
@@ -88,6 +91,9 @@ responses! {
         pub matched: u64,
         /// The selected hooks that the job would leave where they are.
         pub skipped: u64,
+        /// The mismatches that the job would leave out, because the request names neither their IDs nor their status.
+        /// They are in no other count. A release finds its mismatches only when it runs.
+        pub mismatches: u64,
         /// The decisions that would go to the sink that decides them, or that `skip_decisions` leaves out.
         pub decisions: u64,
         /// Further dead letters that may be decisions, but could not be read in time.
@@ -105,6 +111,8 @@ responses! {
         pub purged: u64,
         /// The dead letters that this request has selected. It equals `purged`, except in a dry run.
         pub matched: u64,
+        /// The mismatches that were left out, because the request has neither `ids` nor the `status` `mismatch`.
+        pub mismatches: u64,
         /// The `cursor` with which to continue; null at the end.
         pub next: Option<String>,
     }

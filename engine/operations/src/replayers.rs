@@ -93,6 +93,8 @@ pub struct Count {
     pub matched: u64,
     /// The selected hooks that the job would leave where they are.
     pub skipped: u64,
+    /// The mismatches that the job would leave out, because it does not name them.
+    pub mismatches: u64,
     /// How many of the selected hooks are *decisions*, and how many were not read to find that out. A decision is a
     /// request whose provider acts on the sink's reply, such as a card authorization.
     pub decisions: Tally,
@@ -159,6 +161,7 @@ pub async fn count(
         has_gap |= step.has_gap;
         count.matched += step.moved;
         count.skipped += step.skipped;
+        count.mismatches += step.mismatches;
         count.decisions += step.decisions;
         (cursor, count.is_complete) = (step.cursor, step.is_end);
         host.yield_now().await;

@@ -22,6 +22,7 @@ use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::erased::ErasedIds;
 use ankusa_runtime::metrics::{IngestOutcome, Metric};
 use ankusa_wal::host::LocalFuture;
+use ankusa_wal::state::RowState;
 use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkName, SinkNo};
 use futures_util::future::join_all;
 
@@ -127,7 +128,9 @@ impl Release {
         for (id, result) in ids.into_iter().zip(results) {
             match result {
                 Ok(own) => {
-                    step.moved += 1;
+                    let mismatches = self.count_mismatches(&own.hooks);
+                    step.moved += u64::from(mismatches < own.hooks.len());
+                    step.mismatches += mismatches as u64;
                     step.duplicates += u64::from(own.form == ReleasedAs::Duplicate);
                     step.deliveries.extend(self.deliveries(&own.hooks));
                     released.push((id, own));
@@ -157,10 +160,10 @@ impl Release {
             }
             self.core
                 .metrics()
-                .add(Metric::QuarantineReleased, step.moved);
+                .add(Metric::QuarantineReleased, released.len() as u64);
         }
         match failure {
-            Some(error) if step.moved + step.skipped == 0 => Err(error),
+            Some(error) if released.is_empty() && step.skipped == 0 => Err(error),
             _ => Ok(step),
         }
     }
@@ -229,6 +232,17 @@ impl Release {
         let is_erased =
             |element| self.erased.contains(element) || store.state().quarantined(id).is_none();
         ingest.release(&envelope, dry_run, is_erased).await
+    }
+
+    /// How many of these released hooks had the dedupe key of another hook but other content, and so are dead letters.
+    fn count_mismatches(&self, hooks: &[HookId]) -> usize {
+        let Ok(home) = self.core.home() else { return 0 };
+        let state = home.store.state();
+        let slots = hooks.iter().filter_map(|id| state.slot_of_id(*id));
+        let is_mismatch = |row| matches!(state.row(row).state, RowState::Mismatch { .. });
+        slots
+            .filter(|slot| state.rows(*slot).any(is_mismatch))
+            .count()
     }
 
     /// The deliveries of released hooks in this shard.

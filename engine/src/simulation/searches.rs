@@ -234,7 +234,8 @@ impl World {
                 found.add_scope(&count)?;
                 // A job leaves out the hooks that are ahead of its node's clock.
                 if count["complete"] == true && !self.setup.choices.has("skew") {
-                    found.counted = Some(count["matched"].as_u64()? + count["skipped"].as_u64()?);
+                    let parts = ["matched", "skipped", "mismatches"].map(|key| count[key].as_u64());
+                    found.counted = Some(parts.into_iter().sum::<Option<u64>>()?);
                 }
             }
             Operation::Erase => {

@@ -107,7 +107,7 @@ impl Call<'_> {
         }))
     }
 
-    /// Purges the oldest of the selected dead letters.
+    /// Purges the oldest of the selected dead letters. Like any purge by a filter, it leaves out the mismatches.
     pub(super) async fn delete_dead_letters(&self) -> Result<Reply, Refused> {
         const KEYS: [&str; 6] = ["source_id", "tenant", "since", "until", "limit", "all"];
         let query = self.query(&KEYS)?;
@@ -119,7 +119,9 @@ impl Call<'_> {
         let (mut oldest, mut has_more) = (VecDeque::new(), false);
         let is_complete = self
             .scan_dead_letters(&query, |item| {
-                oldest.push_front(item);
+                if item["reason"] != "mismatch" {
+                    oldest.push_front(item);
+                }
                 has_more |= oldest.len() > limit;
                 oldest.truncate(limit);
                 true

@@ -171,7 +171,7 @@ impl Call<'_> {
             state: job.state,
             scanned: job.scanned,
             moved: job.moved,
-            skipped: job.skipped,
+            skipped: job.skipped + job.mismatches,
             updated_at: job.updated_at,
             finished_at: job.finished_at,
             error: job.error,

@@ -91,12 +91,12 @@ totals! {
     Tenant { first: tenant, any: configured, sum: waiting dead quarantined }
     Replay {
         first: id kind names filter per_second started_at, job_state: state, some: reason error,
-        max: updated_at, known_max: finished_at, sum: scanned moved duplicates skipped, nested: shards, any: incomplete,
+        max: updated_at, known_max: finished_at, sum: scanned moved duplicates mismatches skipped, nested: shards, any: incomplete,
     }
     ReplayShards { sum: running paused done cancelled }
-    DryRun { first: dry_run kind, sum: matched skipped decisions possible_decisions, all: complete, some: order_warning }
+    DryRun { first: dry_run kind, sum: matched skipped mismatches decisions possible_decisions, all: complete, some: order_warning }
     Cancellation { sum: matched cancelled running, max: until, extend: examples, some: next }
-    DeadLetterPurge { sum: purged matched, some: next }
+    DeadLetterPurge { sum: purged matched mismatches, some: next }
     QuarantinePurge { sum: deleted bytes, any: more }
     Erasure { sorted_union: ids kept_by whole_batches mismatches, max: cleared_by expires_at, sum: removed, any: marked incomplete, first: search, extend: debounced }
     Sink {

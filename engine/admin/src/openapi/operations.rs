@@ -60,7 +60,8 @@ pub(super) fn operation(action: Action) -> Operation {
         A::DeadLetters => ok::<DeadLetters>("List dead letters, newest first, without bodies")
             .details("A cursor is valid until the node restarts. A short page is not necessarily the last."),
         A::Purge => ok::<DeadLetterPurge>("Permanently delete dead letters")
-            .details("Cannot be undone. Each request deletes one batch, newest first. While `next` is not null, \
+            .details("Cannot be undone. A mismatch is deleted only by its ID or with the `status` `mismatch`. \
+                Each request deletes one batch, newest first. While `next` is not null, \
                 repeat the request with it as `cursor`.")
             .fails("404", UNKNOWN_NAME),
         A::Waiting => ok::<Waiting>("List waiting deliveries, oldest hook first")
@@ -237,7 +238,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "delivered_since" | "delivered_until") => (time, "For events: an inclusive bound on the time of a successful delivery, to `sink` or to any sink."),
         (_, "died_since") => (time, "For `dlq`: the first `died_at`."),
         (_, "died_until") => (time, "For dead letters: the last `died_at`."),
-        (_, "status") => (json!({ "type": ["integer", "string"] }), "The last failure of a dead letter: a status (404), a class (5xx), a cause (timeout), cancelled or unknown."),
+        (_, "status") => (json!({ "type": ["integer", "string"] }), "The last failure of a dead letter: a status (404), a class (5xx), a cause (timeout), cancelled, mismatch or unknown."),
         (A::ReplayStart, "reason") => (string, "For `dlq` and `quarantine`."),
         (_, "reason") | (A::ReplayStart, "id") => (string, ""),
         (_, "id") => (string, "Hook ids, separated by commas."),

@@ -7,6 +7,7 @@ use ankusa_runtime::text::counted;
 use clap::Subcommand;
 
 use super::filters::{DeadFilter, Page, PurgeArgs, pin_dead_letters};
+use super::replay_checks::note_mismatches;
 use super::requests::{Filter, PurgeRequest, Query};
 use super::{Context, Failure, Format};
 use crate::admin_client::CallError;
@@ -38,6 +39,8 @@ pub(crate) enum DlqCommand {
         format: Format,
     },
     /// Permanently delete dead letters. Their dedupe keys stay, so a resend counts as a duplicate
+    ///
+    /// A mismatch is deleted only with --id or --status mismatch.
     Purge {
         #[command(flatten)]
         filter: DeadFilter,
@@ -206,15 +209,20 @@ fn purge(
         cursor: None,
     };
     let (mut total, mut progress) = (0, Progress::new("counting"));
-    each_batch(context, request(true), |count| total += count)?;
+    let mut mismatches = 0;
+    each_batch(context, request(true), |batch| {
+        total += batch.matched;
+        mismatches += batch.mismatches;
+    })?;
     progress.end();
+    note_mismatches(mismatches);
     if args.dry_run || total == 0 {
         return Ok(total);
     }
     args.confirm(&counted(total, "dead letter"), &filter.names)?;
     let (mut purged, mut progress) = (0, Progress::new("purging"));
-    let result = each_batch(context, request(false), |count| {
-        purged += count;
+    let result = each_batch(context, request(false), |batch| {
+        purged += batch.matched;
         progress.show(purged, total);
     });
     result
@@ -225,11 +233,11 @@ fn purge(
 fn each_batch(
     context: &Context<'_>,
     mut request: PurgeRequest<'_>,
-    mut matched: impl FnMut(u64),
+    mut add: impl FnMut(&DeadLetterPurge),
 ) -> Result<(), CallError> {
     loop {
         let batch: DeadLetterPurge = context.call("POST", "/v1/dlq/purge", &request)?.body;
-        matched(batch.matched);
+        add(&batch);
         request.cursor = batch.next;
         if request.cursor.is_none() {
             return Ok(());

@@ -11,7 +11,9 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::filters::{DeadFilter, ask, pin_arrivals, pin_dead_letters};
-use super::replay_checks::{check_match, needs_match, note_decisions, warn_if_skipped};
+use super::replay_checks::{
+    check_match, mismatches, needs_match, note_decisions, note_mismatches, warn_if_skipped,
+};
 use super::requests::{Filter, ReplayChange, ReplayRequest};
 use super::tenant::scope;
 use super::{Context, Failure, Format};
@@ -300,6 +302,7 @@ fn count(context: &Context<'_>, request: &ReplayRequest) -> Result<Response<DryR
     progress.end();
     if let Ok(count) = &count {
         note_decisions(&request, count);
+        note_mismatches(count.mismatches);
         if count.order_warning.is_some() && (count.matched > 0 || !count.complete) {
             eprintln!("warning: {}", text(&count.order_warning));
         }
@@ -337,6 +340,7 @@ fn follow(
     print(context, &job, format)?;
     match job.state.as_str() {
         "done" if job.incomplete && named.is_none_or(|named| job.moved < named) => Err(INCOMPLETE),
+        "done" if job.kind == "quarantine" && job.mismatches > 0 => Ok(()),
         "done" if job.moved + job.duplicates == 0 => Err(Failure::Failed(
             "the replay finished without queuing a hook",
         )),
@@ -365,6 +369,12 @@ fn print(context: &mut Context<'_>, job: &Response<Replay>, format: Format) -> R
             counted(job.duplicates, "duplicate")
         );
     }
+    if job.kind == "quarantine" && job.mismatches > 0 {
+        eprintln!(
+            "note: {} not queued, because another hook has the same dedupe key; see `ankusa dlq list --status mismatch`",
+            mismatches(job.mismatches)
+        );
+    }
     warn_if_skipped(context, &job.names, &job.kind, job.skipped);
     let summary = fields([
         ("Replay", text(&job.id)),
@@ -385,6 +395,10 @@ fn print(context: &mut Context<'_>, job: &Response<Replay>, format: Format) -> R
         (
             "Duplicates",
             text((job.duplicates > 0).then_some(job.duplicates)),
+        ),
+        (
+            "Mismatches",
+            text((job.mismatches > 0).then_some(job.mismatches)),
         ),
         ("Skipped", text(job.skipped)),
     ]);

@@ -31,7 +31,7 @@ pub(super) fn check_match(
     let (matched, skipped, names) = (count.matched, count.skipped, &request.filter.names);
     let ids = request.ids.as_ref().map_or(0, Vec::len) as u64;
     if matched > 0 {
-        if matched + skipped + count.decisions < ids {
+        if matched + skipped + count.mismatches + count.decisions < ids {
             eprintln!("warning: some of the ids match nothing; check them with `ankusa hook show`");
         }
         return Ok(());
@@ -42,6 +42,8 @@ pub(super) fn check_match(
     }
     Err(Failure::Failed(if skipped > 0 {
         "no job was started: every selected hook would be skipped"
+    } else if count.mismatches > 0 {
+        "no job was started: only mismatches match"
     } else if count.decisions > 0 {
         "no job was started: only decisions match"
     } else if request.kind == "quarantine" {
@@ -133,6 +135,21 @@ fn release_causes(context: &Context<'_>, names: &Names) -> Vec<String> {
             .map(|line| escape(&context.config.in_commands(line))),
     );
     causes
+}
+
+/// Says that a replay or a purge does not include `count` mismatches.
+pub(super) fn note_mismatches(count: u64) {
+    if count > 0 {
+        eprintln!(
+            "note: this leaves out {}; `ankusa dlq list --status mismatch` lists those that are stored, and --id or --status mismatch selects them",
+            mismatches(count)
+        );
+    }
+}
+
+/// Such as `1 mismatch` or `2 mismatches`.
+pub(super) fn mismatches(count: u64) -> String {
+    format!("{count} mismatch{}", if count == 1 { "" } else { "es" })
 }
 
 pub(super) fn note_decisions(request: &ReplayRequest, count: &DryRun) {

@@ -232,8 +232,8 @@ impl Target {
         Ok(())
     }
 
-    /// Adds the envelopes `hooks` to a step. Counts as skipped those that no sink wants, and any *mismatch* (a request
-    /// with another hook's dedupe key but other content) that the job does not name.
+    /// Adds the envelopes `hooks` to a step. Counts as skipped those that no sink wants. Leaves out any *mismatch* (a
+    /// request with another hook's dedupe key but other content) that the job does not name.
     pub(crate) async fn add(
         &self,
         hooks: Vec<Vec<u8>>,
@@ -248,7 +248,7 @@ impl Target {
         for mut hook in hooks {
             if mismatch::is_marked(&hook) && !page.selection.names_mismatch(envelope::peek(&hook).0)
             {
-                step.skipped += 1;
+                step.mismatches += 1;
                 continue;
             }
             let mut sinks = self.sinks_of(&hook, &page.selection);

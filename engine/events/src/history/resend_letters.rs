@@ -18,6 +18,7 @@ use ankusa_jobs::replay::split::Splitter;
 use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_jobs::{Finder, Tally};
 use ankusa_runtime::disk::NodeDisk;
+use ankusa_wal::state::RowState;
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkNo};
 
 use super::HistoryError;
@@ -36,6 +37,8 @@ struct Retried {
     /// Those that were not left out as decisions.
     admitted: HashSet<HookId>,
     moved: HashSet<HookId>,
+    /// The hooks with a dead letter that is a mismatch which the job does not name.
+    mismatches: HashSet<HookId>,
     decisions: Tally,
 }
 
@@ -64,7 +67,7 @@ pub(super) async fn retry(
             Box::pin(async move {
                 let mut done = Retried::default();
                 for shard in shards {
-                    let mut letters = dead_letters(&shard, &ids, &selection);
+                    let mut letters = dead_letters(&shard, &ids, &selection, &mut done.mismatches);
                     done.selected.extend(letters.iter().map(|(id, ..)| id));
                     let mut finder = Finder::new(&core.config(), &shard.store);
                     finder
@@ -88,14 +91,19 @@ pub(super) async fn retry(
     });
     let mut moved = HashSet::new();
     let mut left_out = HashSet::new();
+    let mut mismatches = HashSet::new();
     for answer in answers.await {
         let done = answer?;
         left_out.extend(&done.selected - &done.admitted);
         moved.extend(done.moved);
+        mismatches.extend(done.mismatches);
         step.decisions += done.decisions;
     }
     step.moved = moved.len() as u64;
-    step.skipped += (count - moved.union(&left_out).count()) as u64;
+    let handled = &moved | &left_out;
+    let mismatches = mismatches.difference(&handled).count();
+    step.mismatches += mismatches as u64;
+    step.skipped += (count - handled.len() - mismatches) as u64;
     Ok(())
 }
 
@@ -133,11 +141,13 @@ fn has_unstarted(shard: &Shard<NodeDisk>, ids: &[HookId]) -> bool {
     })
 }
 
-/// The dead letters of `ids` whose sink is configured, without the mismatches that the job does not name.
+/// The dead letters of `ids` whose sink is configured. Leaves out the mismatches that the job does not name, and adds
+/// their hooks to `mismatches`.
 fn dead_letters(
     shard: &Shard<NodeDisk>,
     ids: &[HookId],
     selection: &Selection,
+    mismatches: &mut HashSet<HookId>,
 ) -> Vec<(HookId, Seq, SinkNo)> {
     let state = shard.store.state();
     let rows = ids
@@ -146,10 +156,14 @@ fn dead_letters(
         .flat_map(|slot| state.rows(slot));
     let selected = rows.map(|row| state.row(row)).filter_map(|row| {
         let (hook, name) = (state.hook(row.slot)?, state.names().get(row.sink)?);
-        let is_selected = selection.may_send(hook.id, row.state)
-            && selection.has_sink(&name.name)
-            && shard.dispatch.sink_state(row.sink) != LaneState::Gone;
-        is_selected.then_some((hook.id, hook.seq, row.sink))
+        if !selection.has_sink(&name.name) || shard.dispatch.sink_state(row.sink) == LaneState::Gone
+        {
+            return None;
+        }
+        let may_send = selection.may_send(hook.id, row.state);
+        let is_mismatch = matches!(row.state, RowState::Mismatch { .. });
+        mismatches.extend((is_mismatch && !may_send).then_some(hook.id));
+        may_send.then_some((hook.id, hook.seq, row.sink))
     });
     selected.collect()
 }

@@ -190,6 +190,7 @@ impl<D: Disk> DeadLetters<D> {
             reviver.start_on(shard.id, &shard.commit, to_revive);
         }
         step.skipped = std::mem::take(&mut walk.skipped);
+        step.mismatches = std::mem::take(&mut walk.mismatches);
         step.is_end = walk.is_ended();
         self.walk.set(walk);
         self.steps.update(|steps| steps + 1);

@@ -88,6 +88,8 @@ pub struct Step {
     pub moved: u64,
     /// How many of `moved` were released from quarantine and then dropped, because their event was already accepted.
     pub duplicates: u64,
+    /// How many hooks or deliveries the step has not queued because they are mismatches. They are in no other count.
+    pub mismatches: u64,
     /// How many match the filters but cannot be sent, for example because their sink is not configured.
     pub skipped: u64,
     /// The decisions that match the other filters. With `skip_decisions`, they are in no other count.
@@ -148,16 +150,30 @@ pub fn has_gap(state: &State, id: ReplayId) -> bool {
         .is_some()
 }
 
-/// The key of the row in the table of cursors that has the sum of [`Step::duplicates`].
-pub(super) fn duplicates_key(id: ReplayId) -> Vec<u8> {
-    [&key(id)[..], b"duplicates"].concat()
+/// A count of a job's steps in one shard that has its own row in the table of cursors.
+#[derive(Clone, Copy)]
+pub enum Sum {
+    /// The sum of [`Step::duplicates`].
+    Duplicates,
+    /// The sum of [`Step::mismatches`].
+    Mismatches,
 }
 
-/// How many hooks the job has released from this shard's quarantine and then dropped as duplicates.
-pub fn duplicates_of(state: &State, id: ReplayId) -> u64 {
-    let row = state.table(table::REPLAY_CURSORS).get(&duplicates_key(id));
-    row.and_then(|row| row.try_into().ok())
-        .map_or(0, u64::from_be_bytes)
+impl Sum {
+    pub(super) fn key(self, id: ReplayId) -> Vec<u8> {
+        let name: &[u8] = match self {
+            Sum::Duplicates => b"duplicates",
+            Sum::Mismatches => b"mismatches",
+        };
+        [&key(id)[..], name].concat()
+    }
+
+    /// The value for the job `id`.
+    pub fn of(self, state: &State, id: ReplayId) -> u64 {
+        let row = state.table(table::REPLAY_CURSORS).get(&self.key(id));
+        row.and_then(|row| row.try_into().ok())
+            .map_or(0, u64::from_be_bytes)
+    }
 }
 
 /// What a job selects, or `None` if it selects nothing in this shard.
@@ -215,7 +231,8 @@ pub fn create(state: &State, shard: u16, mut part: Part, selection: &Selection) 
         batch.delete(table::REPLAY_CURSORS, key(old.id));
         batch.delete(table::REPLAY_CURSORS, error_key(old.id));
         batch.delete(table::REPLAY_CURSORS, gap_key(old.id));
-        batch.delete(table::REPLAY_CURSORS, duplicates_key(old.id));
+        batch.delete(table::REPLAY_CURSORS, Sum::Duplicates.key(old.id));
+        batch.delete(table::REPLAY_CURSORS, Sum::Mismatches.key(old.id));
     }
     if selection.is_by_name() {
         part.filter = Filter::of(&selection.wanted(), state.names());

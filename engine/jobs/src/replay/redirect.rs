@@ -213,6 +213,7 @@ impl Redirect {
             }
         }
         step.skipped = std::mem::take(&mut walk.skipped);
+        step.mismatches = std::mem::take(&mut walk.mismatches);
         step.is_end = walk.is_ended();
         // The position is in `walk`. The cursor only has to change, so that the job's task sees progress.
         step.cursor = self.core.host().random().to_le_bytes().into();

@@ -24,7 +24,7 @@ use ankusa_routing::order::{ENDED, Grant, Replays, stamp_of};
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Disk, HookId, Host, Seq, SinkNo};
 
-use super::job::{self, Page, Replayer, Selection};
+use super::job::{self, Page, Replayer, Selection, Sum};
 use super::pace::{self, AUTO_TICK, AutoPace, Pace, RATE_AUTO, ROW_WAIT_US, TICK, Watched};
 use super::runner::Handles;
 use super::{Part, Pause, ReplayState, part_of};
@@ -387,7 +387,7 @@ impl<D: Disk> Task<D> {
         let cursor = page.cursor.clone();
         let step = replayer.step(page).await?;
         // A skipped dead letter costs no read, so it does not count against the rate.
-        let handled = step.moved + if stores_cursor { step.skipped } else { 0 };
+        let handled = step.moved + step.mismatches + if stores_cursor { step.skipped } else { 0 };
         let used = Used {
             hooks: handled as usize + step.extra_hooks,
             elements: step.extra_hooks,
@@ -421,13 +421,14 @@ impl<D: Disk> Task<D> {
         if step.has_gap {
             batch.put(table::REPLAY_CURSORS, job::gap_key(id), "1");
         }
-        if step.duplicates > 0 {
-            let sum = job::duplicates_of(&self.shard.store.state(), id) + step.duplicates;
-            batch.put(
-                table::REPLAY_CURSORS,
-                job::duplicates_key(id),
-                sum.to_be_bytes(),
-            );
+        for (sum, count) in [
+            (Sum::Duplicates, step.duplicates),
+            (Sum::Mismatches, step.mismatches),
+        ] {
+            if count > 0 {
+                let total = sum.of(&self.shard.store.state(), id) + count;
+                batch.put(table::REPLAY_CURSORS, sum.key(id), total.to_be_bytes());
+            }
         }
         part.moved += step.moved;
         part.skipped += step.skipped;

@@ -62,6 +62,9 @@ pub(super) struct Walk {
     ready: VecDeque<Letter>,
     /// The letters that were skipped since the caller has last reset this.
     pub(super) skipped: u64,
+    /// The same for the mismatches that the job does not name. Only a dry run counts them, because a job that selects
+    /// only by name stores no further count.
+    pub(super) mismatches: u64,
 }
 
 impl Default for Walk {
@@ -71,6 +74,7 @@ impl Default for Walk {
             merge: Merge::new(SORTED_MAX),
             ready: VecDeque::new(),
             skipped: 0,
+            mismatches: 0,
         }
     }
 }
@@ -136,6 +140,9 @@ impl Walk {
                     self.make_ready(state, letter, page, judge);
                 }
                 Some(letter) => self.merge.add_run(row.slot.0 / BLOCK_SLOTS, letter),
+                None if page.dry_run && matching(state, page, row).is_some() => {
+                    self.mismatches += u64::from(judge(state, row) != Verdict::Ignore);
+                }
                 None => {}
             }
         }
@@ -185,8 +192,13 @@ impl Walk {
     }
 }
 
-/// The letter of a row that matches the job's filters, and was dead when the job started.
+/// Like [`matching`], without the mismatches that the job does not name.
 pub(super) fn selected(state: &State, page: &Page, row: Row) -> Option<Letter> {
+    matching(state, page, row).filter(|letter| page.selection.may_send(letter.id, row.state))
+}
+
+/// The letter of a row that matches the job's filters, and was dead when the job started.
+fn matching(state: &State, page: &Page, row: Row) -> Option<Letter> {
     let DeadLetter { at_s, reason } = row.state.dead_letter()?;
     let (wanted, hook, name) = (
         &page.selection,
@@ -198,7 +210,6 @@ pub(super) fn selected(state: &State, page: &Page, row: Row) -> Option<Letter> {
         && wanted.has_source(&name.tenant, &name.source)
         && wanted.has_sink(&name.name)
         && wanted.has_dead_code(reason)
-        && wanted.may_send(hook.id, row.state)
         && wanted.died_period().contains(&died_ms(at_s, &hook.id.0));
     is_selected.then_some(Letter {
         key: sort_key(hook.id),

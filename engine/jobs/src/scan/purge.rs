@@ -3,11 +3,14 @@
 //! The scan reads the shard's list of dead letters in *slices*, and makes the purge of each durable before it
 //! continues. It stops at a time limit, and returns the cursor at which the caller can continue. Runs on the shard's
 //! core.
+//!
+//! A *mismatch* has the dedupe key of another hook but other content. It may be an event that was never attempted, so a
+//! purge takes it only if the operator has named its ID or its status.
 
 use std::time::Duration;
 
 use ankusa_cores::shard::Shard;
-use ankusa_delivery::dispatch::retry::dead_code::CANCELLED;
+use ankusa_delivery::dispatch::retry::dead_code::{CANCELLED, StatusFilter};
 use ankusa_delivery::{End, Ending};
 use ankusa_wal::state::{DeadCursor, Hook, Row, RowId, RowState};
 use ankusa_wal::{Disk, HookId, Host, State};
@@ -40,6 +43,10 @@ impl Selection {
     pub(super) fn has_id(&self, id: HookId) -> bool {
         self.ids.is_empty() || self.ids.binary_search(&id).is_ok()
     }
+
+    fn names_mismatches(&self) -> bool {
+        !self.ids.is_empty() || self.filter.status == Some(StatusFilter::Mismatch)
+    }
 }
 
 /// The progress of a purge in one shard.
@@ -48,6 +55,8 @@ pub struct Done {
     pub shard: u16,
     /// How many dead letters were discarded, or would be in a dry run.
     pub matched: u64,
+    /// How many mismatches pass the filters, and were left out.
+    pub mismatches: u64,
     /// The cursor at which to continue. It is 0 at the end of the shard.
     pub to: DeadCursor,
 }
@@ -64,6 +73,7 @@ pub async fn discard<D: Disk>(
     let mut done = Done {
         shard: shard.id.0,
         matched: 0,
+        mismatches: 0,
         to: from,
     };
     while done.to.0 > 0 && host.mono_us() < end_us {
@@ -75,6 +85,11 @@ pub async fn discard<D: Disk>(
                 }
             }
             letters.retain(|(hook, row)| finder.is_dead(hook.seq, row.sink));
+        }
+        if !purge.names_mismatches() {
+            let is_mismatch =
+                |(_, row): &mut (Hook, Row)| matches!(row.state, RowState::Mismatch { .. });
+            done.mismatches += letters.extract_if(.., is_mismatch).count() as u64;
         }
         done.to = next;
         done.matched += letters.len() as u64;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use serde_json::{Value, json};
 
 use super::send;
-use crate::commands::expect;
+use crate::commands::{expect, json_of};
 use crate::harness::*;
 use crate::reload::{edit, problem};
 
@@ -398,4 +398,66 @@ fn a_mismatch_that_is_refused_without_a_wal_is_reported() {
     assert_eq!(statuses, [201, 503]);
     let problem = problem(&node, "dedupe_mismatch").to_string();
     assert!(problem.contains("got 503"), "{problem}");
+}
+
+#[test]
+fn a_purge_or_a_replay_by_a_filter_counts_a_mismatch_apart_and_leaves_it() {
+    let sink = Sink::start(422);
+    let node = start_with_archive(&sink, "dedupe: { json: id }");
+    let [_, refund] = ["paid", "refunded"].map(|state| node.post("pay", &event(state)));
+    node.until_is("/v1/dlq", "/total", 2);
+    for kind in ["dlq", "events", "archive"] {
+        let request = json!({ "kind": kind, "source": "pay", "dry_run": true });
+        let count = node.until_some("both hooks", || {
+            let count = node.order("POST", "/v1/replays", &request).1;
+            (count["mismatches"] == 1).then_some(count)
+        });
+        assert_eq!([&count["matched"], &count["skipped"]], [1, 0], "{kind}");
+    }
+    let note = "leaves out 1 mismatch;";
+    expect(&node, "replay start --dry-run", 0, &[note, "1 dead letter"]);
+    expect(&node, "dlq purge --all --yes", 0, &[note, "Purged 1 dead"]);
+    let (_, done) = node.order("POST", "/v1/dlq/purge", &json!({ "source": "pay" }));
+    assert_eq!([&done["purged"], &done["mismatches"]], [0, 1]);
+    expect(&node, "replay start --since 1h", 1, &["only mismatches"]);
+    assert_eq!((kept(&node), sink.ids().count()), (1, 1));
+    expect(&node, &format!("dlq purge --id {refund} --yes"), 0, &[]);
+    assert_eq!(kept(&node), 0);
+}
+
+#[test]
+fn a_purge_of_the_reference_api_leaves_a_mismatch() {
+    let sink = Sink::start(422);
+    let settings = format!("{SETTINGS}compat: reference\n");
+    let node = start(&sink, &settings, &[("pay", "dedupe: { json: id }")]);
+    for state in ["paid", "refunded"] {
+        node.post("pay", &event(state));
+    }
+    node.until_is("/v1/dlq", "/total", 2);
+    let (_, done) = node.call(node.admin, "DELETE", "/v1/dlq?all=true", None);
+    assert!(done.contains(r#""deleted":1,"#), "{done}");
+    assert_eq!(node.get("/v1/dlq").1["entries"][0]["reason"], "mismatch");
+}
+
+#[test]
+fn a_release_and_a_resend_say_how_many_hooks_are_mismatches() {
+    let sink = Sink::start(200);
+    let node = start_with_archive(&sink, "dedupe: { json: id }");
+    let open = "pay: { verify: none";
+    let closed = "pay: { verify: { type: github, secret: sixteen-byte-key }, on_verify_failure: quarantine";
+    node.post("pay", &event("paid"));
+    edit(&node, open, closed);
+    node.reload();
+    for body in [event("refunded"), json!({ "id": "p2" })] {
+        assert_eq!(send(&node, "pay", body.to_string().as_bytes()).0, 202);
+    }
+    edit(&node, closed, open);
+    node.reload();
+    for (command, moved) in [("quarantine release", 1), ("hook resend --yes", 2)] {
+        let job = json_of(&node, &format!("{command} --source pay --wait"));
+        let counts = ["moved", "mismatches", "skipped"].map(|key| &job[key]);
+        assert_eq!(counts, [moved, 1, 0], "{job}");
+        delivered(&node, &sink);
+    }
+    assert_eq!((kept(&node), sink.ids().count()), (1, 4));
 }

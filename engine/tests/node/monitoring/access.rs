@@ -300,9 +300,10 @@ fn every_route_applies_its_role_and_hides_a_foreign_tenant() {
         let text = get(&node, "acme-admin", path).1.to_string();
         assert!(text.contains("acme") && !text.contains("rival"), "{text}");
     }
+    // The tenant's other two dead letters are those of a mismatch.
     assert_eq!(
         ask(&node, "acme-admin", "DELETE /v1/dlq?all=true", &Value::Null).1["deleted"],
-        3
+        1
     );
 }
 
@@ -344,9 +345,11 @@ fn actions_stay_within_the_tenant_and_the_audit_log_names_the_actor() {
         act("POST /v1/dlq/purge", json!({ "ids": [foreign.dead] })).1["purged"],
         0
     );
+    let purge = act("POST /v1/dlq/purge", json!({ "all": true })).1;
+    assert_eq!([&purge["purged"], &purge["mismatches"]], [1, 2]);
     assert_eq!(
-        act("POST /v1/dlq/purge", json!({ "all": true })).1["purged"],
-        3
+        act("POST /v1/dlq/purge", json!({ "status": "mismatch" })).1["purged"],
+        2
     );
     assert_eq!(
         act("DELETE /v1/quarantine?all=true", Value::Null).1["deleted"],

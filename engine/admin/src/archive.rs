@@ -123,6 +123,8 @@ fn view(Match { line, object }: &Match, with_body: bool) -> ArchivedHook {
         .headers
         .iter()
         .map(|(name, value)| [text(name), text(value)]);
+    let mark =
+        (line.headers.first()).filter(|(name, _)| *name.0 == *ankusa_wal::format::mismatch::MARK);
     ArchivedHook {
         id: line.id.to_string(),
         request: HookRequest {
@@ -134,6 +136,7 @@ fn view(Match { line, object }: &Match, with_body: bool) -> ArchivedHook {
             content_type: text(&line.content_type),
             size: line.body.0.len() as u64,
             dedupe_key: line.dedupe_key.as_ref().map(text),
+            mismatch_of: mark.map(|(_, first)| text(first)),
             verification: verification_name(line.verification).into(),
             client: line.client.to_string(),
         },

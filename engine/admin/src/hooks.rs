@@ -111,6 +111,7 @@ pub(super) async fn find<D: Disk>(
         content_type: lossy(envelope.content_type),
         size: envelope.body.len() as u64,
         dedupe_key: envelope.dedupe_key.map(lossy),
+        mismatch_of: envelope.mismatch_of().map(|id| id.to_string()),
         verification: verification_name(envelope.verification).into(),
         client: envelope.client.to_string(),
     });

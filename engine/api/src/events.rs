@@ -71,6 +71,9 @@ responses! {
         pub batch_id: Option<String>,
         /// The key by which a retry of the event is recognized. Null if there is none, or it is not known.
         pub dedupe_key: Option<String>,
+        /// True for a mismatch, which a resend takes only by its ID or with the `status` `mismatch`. Otherwise absent.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub mismatch: Option<bool>,
         /// Bytes of the body.
         pub size: Option<u64>,
         /// Why the request was refused or put in quarantine.

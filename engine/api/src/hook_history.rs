@@ -102,6 +102,7 @@ impl HookHistory {
         self.content_type.get_or_insert(request.content_type);
         self.verification.get_or_insert(request.verification);
         self.client.get_or_insert(request.client);
+        self.mismatch_of = self.mismatch_of.take().or(request.mismatch_of);
         let (tenant, source) = (Some(request.tenant), Some(request.source));
         self.add_place(id, place, tenant, source, request.dedupe_key);
     }

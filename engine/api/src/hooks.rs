@@ -195,6 +195,9 @@ responses! {
         pub size: u64,
         /// The key by which a retry of the event is recognized. Null if there is none, or it is not known.
         pub dedupe_key: Option<String>,
+        /// For a mismatch, the hook that had its dedupe key first.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub mismatch_of: Option<String>,
         /// `none` if the source does not verify, and `flagged` if the hook was accepted although verification failed.
         #[schemars(extend("enum" = ["none", "verified", "flagged"]))]
         pub verification: String,
@@ -297,6 +300,9 @@ responses! {
         pub source: Option<String>,
         /// The key by which a retry of the event is recognized. Null if there is none, or it is not known.
         pub dedupe_key: Option<String>,
+        /// For a mismatch, the hook that had its dedupe key first. Present if the store or the archive has the request.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub mismatch_of: Option<String>,
         /// Bytes of the body. Null if the size is not known.
         pub size: Option<u64>,
         /// The number of the shard that stores the hook.

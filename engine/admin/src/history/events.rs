@@ -207,6 +207,7 @@ pub(crate) async fn events(
 }
 
 fn event(row: Row) -> Event {
+    let mismatch = row.is_mismatch().then_some(true);
     let trace = row.trace;
     let delivery = |(sink, outcome): (String, &str)| {
         let own = trace.events.iter().filter(|step| {
@@ -243,6 +244,7 @@ fn event(row: Row) -> Event {
         batch_id: trace.batch,
         decided_by: trace.decided_by,
         dedupe_key: trace.key,
+        mismatch,
         size: trace.size,
         reason: trace.refused.or(trace.quarantined),
         client: trace.client,

@@ -205,7 +205,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "revision") => (json!({ "type": "integer" }), "Refuses the request unless the source has this revision."),
         (_, "keep_secrets") => (boolean, "Keeps the stored value wherever the body has the redacted value of `definition`."),
         (A::Events | A::Erase | A::ReplayStart, "state") => (one_of(&ankusa_jobs::replay::job::STATES), "For events: the state of the hook."),
-        (A::Events | A::Erase, "status") => (string, "A status (404), class (5xx) or cause (timeout) of any failed attempt."),
+        (A::Events | A::Erase, "status") => (string, "A status (404), class (5xx) or cause (timeout) of any failed attempt, or cancelled, mismatch or unknown for the hooks with such a dead letter."),
         (A::Events | A::Erase, "reason") => (string, "Why the request was refused or put in quarantine."),
         (A::Settle, "before") => (json!({ "type": "integer" }), "The `now` of the report. Nothing from this time on is settled."),
         (A::Report | A::Settle, "source") => (json!({ "type": "string", "pattern": "^([A-Za-z0-9_-]{1,64}|[*])$" }), "`*` selects the gaps of paths that name no source."),

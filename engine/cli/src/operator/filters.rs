@@ -82,7 +82,8 @@ pub(crate) struct EventFilter {
     /// Only the hooks behind this count of `ankusa report`, at --sink or at any sink
     #[arg(long, value_parser = OUTCOMES)]
     outcome: Option<String>,
-    /// Only hooks with an attempt that failed with this status (404), class (5xx) or cause (timeout)
+    /// Only hooks with an attempt that failed with this status (404), class (5xx) or cause (timeout), or with a
+    /// dead letter whose status is cancelled or mismatch
     #[arg(long, value_parser = status)]
     status: Option<Value>,
     /// Filter by the reason for which a request was refused or put in quarantine

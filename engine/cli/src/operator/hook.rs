@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use ankusa_api::{HookHistory, Names, Search, WaitingDelivery};
+use ankusa_routing::dedupe::MISMATCH_PART;
 use ankusa_runtime::eprintln;
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
@@ -119,9 +120,6 @@ pub(crate) enum HookCommand {
         args: events::EraseArgs,
     },
 }
-
-/// What the dedupe key of every mismatch contains.
-const MISMATCH_PART: &str = ":mismatch:";
 
 pub(crate) fn run(context: &mut Context<'_>, command: HookCommand) -> Result<(), Failure> {
     match command {

@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
+use ankusa_delivery::dispatch::retry::dead_code::MISMATCH;
 use ankusa_jobs::replay::job::Selection;
 use ankusa_jobs::scan::history::{EventView, events_since};
+use ankusa_routing::dedupe::MISMATCH_PART;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Disk, HookId, Host};
 
@@ -42,6 +44,8 @@ pub struct Row {
     pub state: &'static str,
     /// The outcome of each sink that is known by name.
     pub outcomes: BTreeMap<String, &'static str>,
+    /// The stored cause of each dead letter, by sink.
+    dead_codes: BTreeMap<String, u8>,
 }
 
 /// What the shards know about a hook.
@@ -50,6 +54,7 @@ struct Live {
     is_quarantined: bool,
     /// The sinks whose delivery is `waiting` or `dead`.
     open: Vec<(String, &'static str)>,
+    dead_codes: BTreeMap<String, u8>,
     /// Events that may have occurred after the history was read.
     recent: Vec<EventView>,
 }
@@ -82,6 +87,16 @@ impl Row {
             trace,
             state,
             outcomes,
+            dead_codes: live.dead_codes,
+        }
+    }
+
+    /// Whether a resend takes this hook only by name, because it has the dedupe key of another hook but other content.
+    /// A mismatch that an operator has sent and that has failed is an ordinary dead letter.
+    pub fn is_mismatch(&self) -> bool {
+        match self.dead_codes.is_empty() {
+            true => (self.trace.key.as_ref()).is_some_and(|key| key.contains(MISMATCH_PART)),
+            false => self.dead_codes.values().any(|code| *code == MISMATCH),
         }
     }
 
@@ -102,6 +117,12 @@ impl Row {
                 .outcome
                 .as_ref()
                 .is_none_or(|outcome| self.has_outcome(outcome, selection.sink.as_ref()))
+            && selection.dead_letter_status().is_none_or(|status| {
+                let mut letters = self.dead_codes.iter();
+                letters.any(|(sink, code)| {
+                    selection.has_sink(sink.as_bytes()) && status.matches(*code)
+                })
+            })
     }
 
     fn has_outcome(&self, outcome: &str, sink: Option<&String>) -> bool {
@@ -153,6 +174,7 @@ pub(super) async fn resolve(
             let own = all.entry(id).or_default();
             own.is_quarantined |= live.is_quarantined;
             own.open.extend(live.open);
+            own.dead_codes.extend(live.dead_codes);
             own.recent.extend(live.recent);
         }
     }
@@ -196,12 +218,13 @@ async fn live<D: Disk>(
                     let sink = state
                         .names()
                         .get(row.sink)
-                        .map(|name| String::from_utf8_lossy(&name.name).into_owned());
-                    found
-                        .entry(*id)
-                        .or_default()
-                        .open
-                        .push((sink.unwrap_or_default(), outcome));
+                        .map(|name| String::from_utf8_lossy(&name.name).into_owned())
+                        .unwrap_or_default();
+                    let own = found.entry(*id).or_default();
+                    if let Some(letter) = row.state.dead_letter() {
+                        own.dead_codes.insert(sink.clone(), letter.reason);
+                    }
+                    own.open.push((sink, outcome));
                 }
             }
         }

@@ -582,7 +582,7 @@ pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
             let mut times = trace.delivered_at(selection.sink.as_deref());
             times.any(|own| own.start() <= period.end() && period.start() <= own.end())
         })
-        && selection.status.is_none_or(|status| {
+        && selection.attempt_status().is_none_or(|status| {
             attempts.any(|step| {
                 step.failure
                     .as_ref()

@@ -230,7 +230,11 @@ fn outline(
         Some("quarantined") => quarantined.is_some(),
         _ => true,
     };
-    if !has_state {
+    let has_status = selection.dead_letter_status().is_none_or(|status| {
+        let mut letters = rows().filter_map(|row| row.state.dead_letter());
+        letters.any(|letter| status.matches(letter.reason))
+    });
+    if !has_state || !has_status {
         return None;
     }
     let of_source = |tenant: &[u8], source: &[u8], trace: Trace| {

@@ -102,7 +102,7 @@ impl<'a> Query<'a> {
         let outcome = s.outcome.as_deref().filter(|own| PRECEDENCE.contains(own));
         for (kind, value) in [
             (Kind::Reason, s.reason.as_deref()),
-            (Kind::Outcome, s.status.map(|_| "failed")),
+            (Kind::Outcome, s.attempt_status().map(|_| "failed")),
             (Kind::Source, s.source.as_deref()),
             (Kind::Tenant, s.tenant.as_deref()),
             (Kind::Outcome, end),

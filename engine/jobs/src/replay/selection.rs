@@ -277,16 +277,7 @@ impl Selection {
                 name(v).filter(|word| is_search || kind.reasons().contains(&word.as_str()))
             })?,
             status: member(members, "status", |v| {
-                status(v).filter(|status| {
-                    kind == Kind::Dlq
-                        || (is_search
-                            && !matches!(
-                                status,
-                                StatusFilter::Cancelled
-                                    | StatusFilter::Mismatch
-                                    | StatusFilter::Unknown
-                            ))
-                })
+                status(v).filter(|_| kind == Kind::Dlq || is_search)
             })?,
             to_source: member(members, "to_source", target)?,
             to_sink: member(members, "to_sink", target)?,
@@ -389,12 +380,24 @@ impl Selection {
         self.condition.is_some() || self.text.is_some()
     }
 
-    /// Whether `state` selects only hooks that are in the store.
+    /// The `status` of a search, if it is one that no attempt has. It selects the hooks that have such a dead letter.
+    pub fn dead_letter_status(&self) -> Option<StatusFilter> {
+        use StatusFilter::{Cancelled, Mismatch, Unknown};
+        self.status
+            .filter(|status| matches!(status, Cancelled | Mismatch | Unknown))
+    }
+
+    /// Any other `status` of a search. It selects the hooks with an attempt that has failed in this way.
+    pub fn attempt_status(&self) -> Option<StatusFilter> {
+        self.status.filter(|_| self.dead_letter_status().is_none())
+    }
+
+    /// Whether `state` or `status` selects only hooks that are in the store.
     pub fn has_stored_state(&self) -> bool {
         matches!(
             self.state.as_deref(),
             Some("waiting" | "dead" | "quarantined")
-        )
+        ) || self.dead_letter_status().is_some()
     }
 
     /// Whether a search selects by outcomes that only the history records.
@@ -402,7 +405,7 @@ impl Selection {
         let has_end =
             self.state.as_ref().is_some_and(|state| state != "unknown") && !self.has_stored_state();
         has_end
-            || self.status.is_some()
+            || self.attempt_status().is_some()
             || self.reason.is_some()
             || self.delivered_period().is_some()
     }
@@ -412,8 +415,8 @@ impl Selection {
     /// select only hooks that are unfinished or refused.
     pub fn with_unknown_outcome(&self, selects_sink: bool) -> Option<Selection> {
         let ends = || self.state.iter().chain(&self.outcome).map(String::as_str);
-        let excludes_finished =
-            ends().any(|end| matches!(end, "waiting" | "dead" | "quarantined" | "refused"));
+        let excludes_finished = self.dead_letter_status().is_some()
+            || ends().any(|end| matches!(end, "waiting" | "dead" | "quarantined" | "refused"));
         let needs_outcome = selects_sink
             || self.delivered_period().is_some()
             || self.status.is_some()

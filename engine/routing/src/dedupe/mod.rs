@@ -17,4 +17,4 @@ pub use body::{Chunks, is_gzip};
 pub use extract::MissingKey;
 pub use hashed::HashedKeys;
 pub(crate) use plan::Extraction;
-pub use plan::{DedupeKey, KeyPlan, idempotency_key, write_idempotency_key};
+pub use plan::{DedupeKey, KeyPlan, MISMATCH_PART, idempotency_key, write_idempotency_key};

@@ -169,6 +169,9 @@ fn join_present(values: &[Lookup<'_>]) -> Option<DedupeKey> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct DedupeKey(KeyBytes);
 
+/// What the result of [`DedupeKey::of_mismatch`] contains, unless it is so long that it is replaced by its hash.
+pub const MISMATCH_PART: &str = ":mismatch:";
+
 /// An id and a hash fit without an allocation.
 pub(super) type KeyBytes = smallvec::SmallVec<u8, 112>;
 

@@ -444,7 +444,8 @@ fn a_release_and_a_resend_say_how_many_hooks_are_mismatches() {
     let sink = Sink::start(200);
     let node = start_with_archive(&sink, "dedupe: { json: id }");
     let open = "pay: { verify: none";
-    let closed = "pay: { verify: { type: github, secret: sixteen-byte-key }, on_verify_failure: quarantine";
+    let closed =
+        "pay: { verify: { type: github, secret: sixteen-byte-key }, on_verify_failure: quarantine";
     node.post("pay", &event("paid"));
     edit(&node, open, closed);
     node.reload();
@@ -460,4 +461,33 @@ fn a_release_and_a_resend_say_how_many_hooks_are_mismatches() {
         delivered(&node, &sink);
     }
     assert_eq!((kept(&node), sink.ids().count()), (1, 4));
+}
+
+#[test]
+fn a_mismatch_names_its_first_hook_and_a_search_selects_it_by_its_status() {
+    let sink = Sink::start(200);
+    let node = start_with_archive(&sink, "dedupe: { json: id }");
+    expect(&node, "sink pause --source pay", 0, &[]);
+    let [first, refund] = ["paid", "refunded"].map(|state| node.post("pay", &event(state)));
+    expect(&node, &format!("hook cancel {first} --yes"), 0, &[]);
+    expect(&node, "sink resume --source pay", 0, &[]);
+    let found = |status: &str| {
+        let page = node.get(&format!("/v1/events?status={status}")).1;
+        let items = page["items"].as_array().unwrap().iter();
+        Value::from_iter(items.map(|item| json!([item["id"], item["mismatch"]])))
+    };
+    assert_eq!(found("mismatch"), json!([[refund, true]]));
+    assert_eq!(found("cancelled"), json!([[first, null]]));
+    let history = format!("/v1/hooks/{refund}/history?body=true");
+    assert_eq!(node.get(&history).1["mismatch_of"], first);
+
+    expect(&node, "hook resend --status mismatch --yes --wait", 0, &[]);
+    assert_eq!(
+        (delivered(&node, &sink).len(), found("mismatch")),
+        (1, json!([]))
+    );
+    node.until("the archived copy", || {
+        node.get(&history).1["object"].is_string()
+    });
+    assert_eq!(node.get(&history).1["mismatch_of"], first);
 }

@@ -14,8 +14,9 @@ use ankusa_backup::Trigger;
 use ankusa_commit::rows::Batch;
 use ankusa_config::Config;
 use ankusa_config::managed::{InvalidSource, ManagedSource};
+use ankusa_cores::Core;
 use ankusa_fleet::managed::{self, Change, ChangeError};
-use ankusa_fleet::settings::pauses;
+use ankusa_fleet::settings::{pauses, revisions};
 use ankusa_health::lifecycle;
 use ankusa_jobs::backlog::{self, Backlog};
 use ankusa_net::types::{HeaderValue, Request, StatusCode};
@@ -80,7 +81,7 @@ impl Admin {
         let tenant = names.first().copied().unwrap_or_default();
         check_revision(&config, query, SourceId::new(tenant, &name))?;
         keep_secrets(&config, query, SourceId::new(tenant, &name), &mut settings)?;
-        let (change, mut warnings) = plan(&config, route.action, tenant, name, &settings)?;
+        let (change, mut warnings) = plan(core, &config, route.action, tenant, name, &settings)?;
         let is_forced = match query.get("deliveries") {
             None => false,
             Some("dead_letter") => true,
@@ -302,6 +303,7 @@ pub(super) fn read_body(
 /// Validates a request to create, replace or delete a source. Returns the change, and the warnings about the new
 /// settings. Nothing is stored.
 pub(super) fn plan(
+    core: &Core,
     config: &Config,
     action: Action,
     tenant: &str,
@@ -327,7 +329,7 @@ pub(super) fn plan(
     }?;
     let (mut new, mut warnings) = (None, Vec::new());
     if action != Action::SourceDelete {
-        let revision = old.as_ref().map_or(1, |old| old.revision + 1);
+        let revision = old.as_ref().map_or_else(|| revisions::first(core, tenant, &name), |old| old.revision + 1);
         let (source, findings) = ManagedSource::read(tenant, &name, revision, settings)?;
         if let Some(placeholder) = findings.placeholders().next() {
             return Err(placeholder.into());

@@ -59,7 +59,7 @@ pub(super) async fn plan(
         Some(_) => Action::SourceReplace,
         None => Action::SourceCreate,
     };
-    let (change, mut warnings) = managed::plan(&config, action, tenant, name, &settings)?;
+    let (change, mut warnings) = managed::plan(core, &config, action, tenant, name, &settings)?;
     warnings.extend(managed::backlog_warnings(
         removed_backlogs(core, &change).await?,
     ));

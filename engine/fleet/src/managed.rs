@@ -30,7 +30,7 @@ use ankusa_wal::{Host, SinkNo, State, TaskClass};
 use serde_json::{Value, json};
 
 use crate::Membership;
-use crate::settings::{self, Proposal, SettingsError, pauses};
+use crate::settings::{self, Proposal, SettingsError, pauses, revisions};
 use crate::source_cipher::{SourceCipher, Unreadable};
 
 /// The limit on a shard's sink numbers up to which managed sources get new ones. The rest of the 65,536 is reserved for
@@ -127,6 +127,11 @@ pub async fn apply(
     if let Some(old) = &change.old {
         let config = core.config();
         changes.extend(pauses::ended_by_source(&config, old, change.new.as_deref()));
+    }
+    match (&change.old, &change.new) {
+        (Some(old), None) => changes.extend(revisions::record_deletion(core, old)),
+        (None, Some(new)) => changes.extend(revisions::forget_deletion(core, new)),
+        _ => {}
     }
     let expected = Some((key, change.old.map(|old| old.revision)));
     Ok(settings::commit(core, membership, Proposal { changes, expected }, batch).await?)

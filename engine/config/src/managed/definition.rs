@@ -57,7 +57,7 @@ impl InvalidSource {
 
 /// One revision of a managed source.
 pub struct ManagedSource {
-    /// 1 at creation, and 1 more with each update.
+    /// 1 at creation, and 1 more with each update. A source continues the revisions of a deleted one with its name.
     pub revision: u64,
     /// Whether `verify` and `handshakes` come from a preset unchanged, so that the tenant has not
     /// chosen any URL that verification requests.

@@ -12,6 +12,7 @@ mod local;
 mod log;
 pub mod pauses;
 mod replica;
+pub mod revisions;
 #[cfg(test)]
 mod tests;
 mod worker;
@@ -47,6 +48,8 @@ use crate::managed::TooManySinks;
 pub(crate) const SOURCE: &str = "source/";
 pub(crate) const LIMIT: &str = "limit/";
 const PAUSE: &str = "pause/";
+/// The last revision of a source that was deleted.
+const DELETED_SOURCE: &str = "deleted-source/";
 /// Marks a pause that a tenant's credential cannot end.
 const PAUSE_LOCK: &str = "pause-lock/";
 /// A pause that is in effect on this node and is not in the log yet.

@@ -212,3 +212,22 @@ fn a_node_without_backups_keeps_a_pause_until_the_file_ends_it() {
     node.reload();
     node.until("the resume", || node.get(SINK).1["paused"] == false);
 }
+
+#[test]
+fn a_source_that_is_created_again_repeats_no_revision_on_any_node() {
+    let fleet = Fleet::new(200);
+    let [a, b] = fleet.pair();
+    let mut alone = Node::start_with(fleet.sink.address, &[("ANKUSA_SOURCE_STORE_TYPE", "persistent")]);
+    let settings = source(&fleet.sink);
+    for node in [&a, &alone] {
+        assert_eq!(node.order("POST", SOURCES, &settings).1["revision"], 1);
+        assert_eq!(node.call(node.admin, "DELETE", SOURCE, None).0, 204);
+    }
+    alone.stop();
+    alone.start_again(&[("ANKUSA_SOURCE_STORE_TYPE", "persistent")]);
+    for node in [&b, &alone] {
+        assert_eq!(node.order("POST", SOURCES, &settings).1["revision"], 2);
+        let stale = node.order("PUT", &format!("{SOURCE}?revision=1"), &settings);
+        assert_eq!(stale.1["error"], "revision_changed");
+    }
+}

@@ -82,6 +82,8 @@ pub(crate) struct Effect {
     pub changed_keys: Option<Vec<String>>,
     /// The number of hooks or deliveries that the action has affected.
     pub affected: Option<u64>,
+    /// The nodes that a change of a source applies to, but that have not said how many hooks they hold.
+    pub uncounted_nodes: Option<Vec<String>>,
 }
 
 impl Effect {
@@ -222,6 +224,7 @@ fn row(no: u64, at_ms: u64, caller: &Caller, audited: &AuditedAction, effect: Ef
         detail,
         changed_keys: effect.changed_keys,
         affected: effect.affected,
+        uncounted_nodes: effect.uncounted_nodes,
     };
     TrailRow {
         no,

@@ -53,6 +53,7 @@ mod report;
 mod routes;
 mod services;
 mod settle;
+mod source_backlogs;
 mod source_plan;
 mod sources;
 mod status;
@@ -191,7 +192,7 @@ impl Admin {
             return self.change_source(request, route, &names, &query).await;
         }
         if route.action == Action::SourcePlan {
-            return source_plan::plan(core, request, route, &names, &query).await;
+            return source_plan::plan(self, request, route, &names, &query).await;
         }
         if let (Action::DraftPreview, [id]) = (route.action, &names[..]) {
             return preview::with_draft(core, &self.services, request, route, id).await;

@@ -18,7 +18,6 @@ use ankusa_cores::Core;
 use ankusa_fleet::managed::{self, Change, ChangeError};
 use ankusa_fleet::settings::{pauses, revisions};
 use ankusa_health::lifecycle;
-use ankusa_jobs::backlog::{self, Backlog};
 use ankusa_net::types::{HeaderValue, Request, StatusCode};
 use ankusa_runtime::names::{SinkId, SourceId};
 use ankusa_wal::{Host, TaskClass};
@@ -32,6 +31,7 @@ use super::audit::{self, AuditedAction, Caller, Effect};
 use super::input::{self, Query, invalid};
 use super::reply::{self, Refused, Reply};
 use super::routes::{Action, Route};
+use super::source_backlogs::Affected;
 use super::sources::{managed_view, without_expressions};
 
 /// The members of a request body.
@@ -87,21 +87,21 @@ impl Admin {
             Some("dead_letter") => true,
             Some(_) => return Err(invalid("deliveries")),
         };
+        let affected = self.affected_by(request, &change, &settings).await?;
         // A deletion is refused while the source has waiting deliveries, unless it is forced. A hidden source is not
         // checked, because the deliveries under its name belong to the source in the file.
         if let (Some(old), None, false) = (&change.old, &change.new, is_forced)
             && config.is_managed(tenant, &change.name)
         {
+            check_peers(&affected)?;
             let counts = managed::deliveries(core, Arc::clone(old)).await;
             let (waiting, in_flight) = counts.map_err(ChangeError::from)?;
             if waiting > 0 {
                 return Ok(has_deliveries(waiting, in_flight));
             }
         }
-        let backlogs = managed::removed_backlogs(core, &change).await?;
-        let effect = effect_of(&change, &settings, &backlogs);
-        let backlogs = backlog_warnings(backlogs);
-        warnings.extend(backlogs.iter().cloned());
+        let effect = effect_of(&change, &settings, &affected);
+        warnings.extend(affected.warnings());
         let (batch, mut reply) =
             self.records_and_reply(request, &config, &change, effect, warnings)?;
         // The change runs in its own task, so that it completes if the client disconnects.
@@ -119,7 +119,7 @@ impl Admin {
             .map_err(|_| Refused::unavailable("store_unavailable"))??;
         for SourceWarning {
             message: warning, ..
-        } in backlogs
+        } in affected.losses()
         {
             tracing::warn!("{}", config.in_commands(&warning));
             // The warnings are also sent as headers, because the response to a deletion has no body.
@@ -185,26 +185,30 @@ impl Admin {
     }
 }
 
-fn effect_of(change: &Change, settings: &Value, removed: &[Backlog]) -> Effect {
+fn effect_of(change: &Change, settings: &Value, affected: &Affected) -> Effect {
     let updated = change.old.as_deref().filter(|_| change.new.is_some());
     let changed_keys = updated.map(|old| {
         let differences = ManagedSource::differences(Some(old), settings).into_iter();
         Vec::from_iter(differences.take(AUDITED_KEYS_MAX).map(|found| found.key))
     });
-    let waiting = removed.iter().map(|backlog| backlog.waiting).sum();
+    let waiting = affected.stopped();
     Effect {
         changed_keys,
         affected: (waiting > 0 || change.new.is_none()).then_some(waiting),
+        uncounted_nodes: Some(affected.uncounted.clone()).filter(|nodes| !nodes.is_empty()),
         ..Effect::default()
     }
 }
 
-pub(super) fn backlog_warnings(removed: Vec<Backlog>) -> Vec<SourceWarning> {
-    let warning = |message| SourceWarning {
-        key: "sinks".into(),
-        message,
+/// Refuses to delete a source for which another node has waiting deliveries, or may have.
+fn check_peers(affected: &Affected) -> Result<(), Refused> {
+    let (node, why) = match (affected.waiting_on.first(), affected.uncounted.first()) {
+        (Some(node), _) => (node, "has waiting deliveries"),
+        (None, Some(node)) => (node, "does not answer and may have waiting deliveries"),
+        (None, None) => return Ok(()),
     };
-    Vec::from_iter(backlog::warnings(removed, None).into_iter().map(warning))
+    let message = format!("node {node} {why}; wait, or add ?deliveries=dead_letter");
+    Err(conflict("source_has_deliveries", message))
 }
 
 /// Warns of each sink that has `paused: false` in `settings`, but stays paused because it was paused over the admin
@@ -329,7 +333,10 @@ pub(super) fn plan(
     }?;
     let (mut new, mut warnings) = (None, Vec::new());
     if action != Action::SourceDelete {
-        let revision = old.as_ref().map_or_else(|| revisions::first(core, tenant, &name), |old| old.revision + 1);
+        let revision = old.as_ref().map_or_else(
+            || revisions::first(core, tenant, &name),
+            |old| old.revision + 1,
+        );
         let (source, findings) = ManagedSource::read(tenant, &name, revision, settings)?;
         if let Some(placeholder) = findings.placeholders().next() {
             return Err(placeholder.into());

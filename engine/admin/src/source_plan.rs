@@ -3,17 +3,15 @@
 //! A *managed* source is one that is created through the admin API. A *plan* lists the keys that a request would
 //! change, and stores nothing. Runs on the admin core.
 
-use std::rc::Rc;
-
 use ankusa_api::{Provider, ProviderParameter, Providers, SourceChange, SourcePlan};
 use ankusa_config::managed::{ManagedSource, form};
 use ankusa_config::presets;
 use ankusa_cores::Core;
-use ankusa_fleet::managed::removed_backlogs;
 use ankusa_net::types::Request;
 use ankusa_runtime::names::SourceId;
 use bytes::Bytes;
 
+use super::Admin;
 use super::input::Query;
 use super::managed;
 use super::reply::{self, Refused, Reply};
@@ -40,12 +38,13 @@ pub(super) fn providers(core: &Core) -> Reply {
 
 /// `POST /v1/tenants/{t}/sources/{s}/plan`: checks settings like a write, and stores nothing.
 pub(super) async fn plan(
-    core: &Rc<Core>,
+    admin: &Admin,
     request: &Request<Bytes>,
     route: &Route,
     names: &[&str],
     query: &Query<'_>,
 ) -> Result<Reply, Refused> {
+    let core = &admin.core;
     if !core.is_serving() {
         return Err(Refused::unavailable("starting"));
     }
@@ -60,9 +59,12 @@ pub(super) async fn plan(
         None => Action::SourceCreate,
     };
     let (change, mut warnings) = managed::plan(core, &config, action, tenant, name, &settings)?;
-    warnings.extend(managed::backlog_warnings(
-        removed_backlogs(core, &change).await?,
-    ));
+    warnings.extend(
+        admin
+            .affected_by(request, &change, &settings)
+            .await?
+            .warnings(),
+    );
     let differences = ManagedSource::differences(change.old.as_deref(), &settings).into_iter();
     let changes = differences.map(|found| SourceChange {
         key: found.key,

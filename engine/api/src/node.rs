@@ -415,9 +415,12 @@ responses! {
         /// For `source.update`, the first 50 keys whose values have changed.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub changed_keys: Option<Vec<String>>,
-        /// The quarantined hooks or the deliveries of this node that a purge, a cancellation, or the removal of a
-        /// source or sink has deleted or turned into dead letters.
+        /// The quarantined hooks or the deliveries of this node that a purge or a cancellation has deleted or turned
+        /// into dead letters. For the removal of a source or sink, the waiting deliveries of all nodes.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub affected: Option<u64>,
+        /// For a change of a source, the nodes that did not answer. Their deliveries are not in `affected`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub uncounted_nodes: Option<Vec<String>>,
     }
 }

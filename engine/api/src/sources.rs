@@ -77,7 +77,7 @@ responses! {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub definition: Option<serde_json::Map<String, Value>>,
         /// Only in the response to `POST` and `PUT`: the warnings that `check-config` would give for this
-        /// source, and the backlogs of removed sinks.
+        /// source, and what becomes of the undelivered hooks of removed or changed sinks.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub warnings: Option<Vec<SourceWarning>>,
     }

@@ -23,7 +23,7 @@ use ankusa_cores::ask::{self, NoAnswer};
 use ankusa_cores::ingest::{Binding, Source, SourceTable, Verifier};
 use ankusa_cores::shard::{CoreObserver, Shard};
 use ankusa_delivery::sinks::SinkError;
-use ankusa_jobs::{backlog, replay};
+use ankusa_jobs::replay;
 use ankusa_routing::dedupe::KeyPlan;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::{Host, SinkNo, State, TaskClass};
@@ -321,31 +321,6 @@ pub async fn deliveries(
     answers.await.into_iter().try_fold((0, 0), |sum, answer| {
         answer.map(|(waiting, in_flight)| (sum.0 + waiting, sum.1 + in_flight))
     })
-}
-
-/// The backlogs of the sinks that a change removes.
-pub async fn removed_backlogs(
-    core: &Rc<Core>,
-    change: &Change,
-) -> Result<Vec<backlog::Backlog>, ChangeError> {
-    let is_kept = |sink: &str| {
-        change
-            .new
-            .iter()
-            .any(|new| new.sink_names().any(|s| s == sink))
-    };
-    let old_sinks = change.old.iter().flat_map(|old| old.sink_names());
-    let removed: Vec<&str> = old_sinks.filter(|sink| !is_kept(sink)).collect();
-    // The backlog of a hidden source belongs to the source of the file.
-    let is_hidden = !(core.config()).is_managed(&change.tenant, &change.name);
-    if removed.is_empty() || is_hidden {
-        return Ok(Vec::new());
-    }
-    let mut backlogs = backlog::of_node(core).await?;
-    backlogs.retain(|b| {
-        b.tenant == change.tenant && b.source == change.name && removed.contains(&b.sink.as_str())
-    });
-    Ok(backlogs)
 }
 
 /// Fills the catalog from the state of shard 0, without yielding. For offline commands.

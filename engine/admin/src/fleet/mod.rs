@@ -6,6 +6,7 @@
 //! one node only, which then waits for its peers to apply it.
 
 mod ask;
+mod backlogs;
 mod erase;
 mod events;
 mod merge;
@@ -23,7 +24,6 @@ pub(super) use merge::rule;
 
 use std::collections::BTreeMap;
 
-use ankusa_api as api;
 use ankusa_delivery::ReplayId;
 use ankusa_fleet::settings::SettingsError;
 use ankusa_fleet::settings::pauses::PauseError;
@@ -127,11 +127,11 @@ impl Admin {
             knows_peers: false,
             reads_history: false,
         };
-        if scope != Scope::Own || route.action == Action::SourceDelete {
+        if scope != Scope::Own {
             asker.find_peers().await;
         }
         if scope == Scope::Own || (scope != Scope::Fleet && is_own(&scope)) {
-            return asker.here(route, &names, &question).await;
+            return asker.here(route, &question).await;
         }
         // This node sends the body to its peers as JSON, whatever the caller declared. It must therefore check the
         // caller's content type itself.
@@ -147,7 +147,7 @@ impl Admin {
         match route.action {
             // Every node reads the same archive, so this node alone answers a replay or a search of the archive.
             Action::ReplayStart if body.get("kind").is_some_and(|kind| kind == "archive") => {
-                return asker.here(route, &names, &question).await;
+                return asker.here(route, &question).await;
             }
             Action::Events
                 if question
@@ -155,7 +155,7 @@ impl Admin {
                     .get("archived")
                     .is_some_and(|flag| flag == "true") =>
             {
-                return asker.here(route, &names, &question).await;
+                return asker.here(route, &question).await;
             }
             Action::ReplayStart => {
                 let host = self.core.host();
@@ -164,7 +164,7 @@ impl Admin {
             // A pause is a setting, and the nodes of a fleet share their settings, so it is made on this node only. If
             // the request also has `retry_now`, that part is sent to every node.
             Action::SinkChange if body.contains_key("paused") => {
-                let reply = asker.here(route, &names, &question).await?;
+                let reply = asker.here(route, &question).await?;
                 if body.get("retry_now") != Some(&true.into()) {
                     return Ok(reply);
                 }
@@ -214,12 +214,7 @@ fn unknown_node() -> Refused {
 
 impl Asker<'_> {
     /// Answers on this node. After a change of settings, waits for the other nodes to apply it.
-    async fn here(
-        &self,
-        route: &Route,
-        names: &[&str],
-        question: &Question,
-    ) -> Result<Reply, Refused> {
+    async fn here(&self, route: &Route, question: &Question) -> Result<Reply, Refused> {
         let (core, request) = (&self.admin.core, question.to_request(self.request));
         let is_pause = route.action == Action::SinkChange
             && read_body(&request, route).is_ok_and(|body| body.contains_key("paused"));
@@ -238,9 +233,6 @@ impl Asker<'_> {
             // Another node may have changed the settings, so they are brought up to date before the request is
             // checked.
             settings.sync(core).await?;
-        }
-        if route.action == Action::SourceDelete && !question.query.contains_key("deliveries") {
-            self.check_no_deliveries(names).await?;
         }
         let reply = self.admin.respond_here(&request).await?;
         if !(is_pause || is_setting) || !reply.status().is_success() {
@@ -261,35 +253,6 @@ impl Asker<'_> {
             Err(_) => body,
         };
         Ok(Reply::from_parts(head, body.into()))
-    }
-
-    /// Refuses to delete a source for which another node has waiting deliveries, or may have.
-    async fn check_no_deliveries(&self, names: &[&str]) -> Result<(), Refused> {
-        let [tenant, source] = [0, 1].map(|at| names.get(at).copied().unwrap_or_default());
-        let config = self.admin.core.config();
-        if !config.is_managed(tenant, source) {
-            return Ok(());
-        }
-        let question = Question::get("/v1/backlog");
-        let peers = self.fleet.peers().into_iter();
-        let answers = self.ask(peers.map(|peer| (peer.id, question.clone())));
-        for (node, answer) in self.correct_unanswered(answers.await) {
-            let backlogs = answer.ok().filter(|(status, _)| status.is_success());
-            let backlogs = backlogs.and_then(|(_, body)| serde_json::from_value(body).ok());
-            let is_waiting = |backlogs: api::Backlogs| {
-                let mut sinks = backlogs.items.iter().map(|item| &item.backlog);
-                sinks.any(|b| b.tenant == tenant && b.source == source && b.waiting > 0)
-            };
-            let why = match backlogs.map(is_waiting) {
-                Some(false) => continue,
-                Some(true) => "has waiting deliveries",
-                None => "does not answer and may have waiting deliveries",
-            };
-            let message = format!("node {node} {why}; wait, or add ?deliveries=dead_letter");
-            return Err(Refused::new(StatusCode::CONFLICT, "source_has_deliveries")
-                .with("message", message));
-        }
-        Ok(())
     }
 }
 

@@ -104,6 +104,8 @@ pub(super) enum Failure {
         "nothing was changed, because {0} would not be delivered; wait for the deliveries, or add --dead-letter"
     )]
     Waiting(String),
+    #[error("{0}; wait for them, or add --dead-letter")]
+    HasDeliveries(String),
     #[error("nothing was done: {0}")]
     SeveralTenants(String),
     #[error("the purge stopped after deleting at least {0}; run it again to finish: {1}")]

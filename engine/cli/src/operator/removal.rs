@@ -27,30 +27,34 @@ pub(super) fn wait_until_drained(
     found: &Found,
     sink: Option<&str>,
 ) -> Result<(), Failure> {
-    let arrivals_ms = |limit: usize| -> Result<Vec<u64>, CallError> {
+    let list = |limit: usize| -> Result<Vec<WaitingDelivery>, CallError> {
         let query =
             json!({ "tenant": found.tenant, "source": found.name, "sink": sink, "limit": limit });
         let oldest = context.call::<List<WaitingDelivery>>("GET", "/v1/hooks", &query)?;
-        Ok(oldest.items.iter().map(|own| own.received_at).collect())
+        Ok(oldest.body.items)
     };
-    if backlogs(context, found, sink)?.is_empty() {
+    // The backlogs are those of one node. A managed source is removed from all nodes, and the list covers them.
+    let is_managed = found.in_file().is_none();
+    if backlogs(context, found, sink)?.is_empty() && (!is_managed || list(1)?.is_empty()) {
         return Ok(());
     }
     // This host's clock may differ from the node's.
-    let newest_ms = arrivals_ms(LISTED_MAX)?.pop().unwrap_or(0);
+    let newest_ms = list(LISTED_MAX)?.pop().map_or(0, |own| own.received_at);
     let started = Instant::now();
     let mut kept_up = started;
     loop {
-        let backlogs = backlogs(context, found, sink)?;
-        let keeps_up = backlogs.iter().all(|own| own.keeps_up);
-        if keeps_up && arrivals_ms(1)?.iter().all(|at_ms| *at_ms > newest_ms) {
+        let (backlogs, oldest) = (backlogs(context, found, sink)?, list(1)?);
+        let keeps_up = backlogs.iter().all(|own| own.keeps_up)
+            && oldest.iter().all(|own| own.waits_for != "paused_sink");
+        if keeps_up && oldest.iter().all(|own| own.received_at > newest_ms) {
             return Ok(());
         }
         if keeps_up {
             kept_up = Instant::now();
         }
         if kept_up.elapsed() > BEHIND_TIMEOUT || started.elapsed() > RUNNING_TIMEOUT {
-            let waiting = backlogs.iter().map(|own| own.waiting).sum();
+            let here: u64 = backlogs.iter().map(|own| own.waiting).sum();
+            let waiting = here.max(list(LISTED_MAX)?.len() as u64);
             return Err(Failure::Waiting(counted(waiting, "hook")));
         }
         std::thread::sleep(POLL_INTERVAL);

@@ -364,9 +364,16 @@ fn delete_managed(
     }
     let query = json!({ "deliveries": args.dead_letter.then_some("dead_letter") });
     match context.call_json("DELETE", &found.route(), &query) {
-        Err(error) if has_code(&error, "source_has_deliveries") => Err(Failure::Failed(
-            "the source has waiting deliveries; wait for them, or add --dead-letter",
-        )),
+        Err(CallError::Refused {
+            code: Some(code),
+            detail,
+            ..
+        }) if code == "source_has_deliveries" => {
+            // The node's text names the other node that holds the deliveries, and then advises a query parameter.
+            let cause = detail.as_deref().and_then(|own| own.split_once(';'));
+            let cause = cause.map_or("the source has waiting deliveries", |(cause, _)| cause);
+            Err(Failure::HasDeliveries(text(cause)))
+        }
         Err(error)
             if has_code(&error, "source_store_read_only") && !is_managed(context, found)? =>
         {

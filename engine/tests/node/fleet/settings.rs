@@ -231,3 +231,49 @@ fn a_source_that_is_created_again_repeats_no_revision_on_any_node() {
         assert_eq!(stale.1["error"], "revision_changed");
     }
 }
+
+#[test]
+fn a_change_of_a_source_counts_the_hooks_of_every_node_and_names_one_that_is_down() {
+    let fleet = Fleet::new(200);
+    let [a, mut b] = fleet.pair();
+    let mut settings = source(&fleet.sink);
+    settings["sinks"][0]["paused"] = true.into();
+    settings["sinks"] = json!([settings["sinks"][0], { "type": "log" }]);
+    let create_with_backlog = |b: &Node| {
+        assert_eq!(a.order("POST", SOURCES, &settings).0, 201);
+        let before = queue(b)["dead"].clone();
+        b.post("acme/pay", &json!(1));
+        b.post("acme/pay", &json!(2));
+        b.until("the log sink", || queue(b)["waiting"] == 2 && queue(b)["dead"] == before);
+    };
+    let delete = || {
+        let target = format!("{SOURCE}?deliveries=dead_letter");
+        assert_eq!(a.call(a.admin, "DELETE", &target, None).0, 204);
+        let row = &a.audit()[0];
+        json!([row["affected"], row["uncounted_nodes"]])
+    };
+    let warnings = |key: &str, value: &str| {
+        let mut draft = settings.clone();
+        draft["sinks"][0][key] = value.into();
+        a.order("POST", &format!("{SOURCE}/plan"), &draft).1["warnings"].to_string()
+    };
+    create_with_backlog(&b);
+    for (key, value, expected) in [
+        ("when", "body == 1", "has 2 waiting hooks. A hook that already waits is delivered even if"),
+        ("transform", "[body]", "are delivered with the new settings (transform)"),
+        ("name", "renamed", "has 2 undelivered hooks"),
+    ] {
+        let found = warnings(key, value);
+        assert!(found.contains(expected), "{found}");
+    }
+    assert!(!warnings("paused", "false").contains("waiting"));
+    expect(&a, "source remove-sink acme/pay --sink out", 1, &["2 hooks would not be delivered"]);
+    expect(&a, "source delete acme/pay --yes", 1, &["node b has waiting"]);
+    assert_eq!(delete(), json!([2, null]));
+
+    b.until("the dead letters", || queue(&b)["dead"] == 2);
+    create_with_backlog(&b);
+    b.stop();
+    assert!(warnings("when", "body == 1").contains("node b does not answer"));
+    assert_eq!(delete(), json!([0, ["b"]]));
+}

@@ -58,11 +58,11 @@ pub(super) struct Asker<'a> {
     pub(super) reads_history: bool,
 }
 
-/// Whether the answer to a request depends on hooks that have been delivered.
+/// Whether the answer to a request depends on the past, such as hooks that have been delivered.
 pub(super) fn reads_history(action: Action, body: &Map<String, Value>) -> bool {
     match action {
         Action::Events | Action::Search | Action::History | Action::Report => true,
-        Action::Hook | Action::HookHistory | Action::HookPreview => true,
+        Action::Hook | Action::HookHistory | Action::HookPreview | Action::Audit => true,
         Action::ReplayStart => body.get("kind").is_some_and(|kind| kind == "events"),
         _ => false,
     }

@@ -64,6 +64,7 @@ pub(crate) fn rule(action: Action) -> Option<Rule> {
         Action::QuarantineList => Rows(Descending("received_at"), fold::<api::Quarantine>),
         Action::Search => Rows(Descending("received_at"), fold::<api::Search>),
         Action::History => Rows(Descending("at"), fold::<api::History>),
+        Action::Audit => Rows(Descending("at"), fold::<api::Audit>),
         Action::Waiting => Rows(Ascending("received_at"), fold::<api::Waiting>),
         Action::ReplayList => Keyed(Descending("id"), fold::<api::Replays>, fold::<api::Replay>),
         Action::Report => Keyed(

@@ -56,6 +56,7 @@ totals! {
     DeadLetters { first: items next, known_sum: total, everywhere: warning }
     DeadLetterCauses { first: items next, all: complete }
     DeadLetterCause { first: group names status reason, sum: count, partial_sum: decisions, max: died_at }
+    Audit { first: items next }
     Waiting { first: items }
     History { first: items, max: history_since }
     Search { first: items, all: complete, max: history_since }

@@ -34,12 +34,12 @@ pub(super) fn members(schemas: &mut SchemaGenerator) -> Vec<Member> {
     let ids = |description: &str| json!({ "type": "array", "items": { "type": "string" }, "description": description });
     vec![
         ("scope", schemas.subschema_for::<Scope>().into(), &[
-            "Cancellation", "DeadLetterCauses", "DeadLetterPurge", "DeadLetters", "DryRun", "Erasure", "Error", "Events", "History", "Hook", "HookHistory",
+            "Audit", "Cancellation", "DeadLetterCauses", "DeadLetterPurge", "DeadLetters", "DryRun", "Erasure", "Error", "Events", "History", "Hook", "HookHistory",
             "Preview", "Quarantine", "QuarantinePurge", "Quarantined", "Replay", "Replays", "Search", "Sink", "Status",
             "Report", "Tenants", "Timeline", "Traffic", "Waiting",
         ]),
         ("node", json!({ "type": "string", "description": "With `scope=fleet`: the node that this comes from." }), &[
-            "DeadLetter", "Event", "HistoryEvent", "Hook", "HookHistory", "Preview", "Problem", "Quarantined", "SinkStatus",
+            "AuditRow", "DeadLetter", "Event", "HistoryEvent", "Hook", "HookHistory", "Preview", "Problem", "Quarantined", "SinkStatus",
             "WaitingDelivery",
         ]),
         ("nodes", ids("With `scope=fleet`: the nodes whose counts are included."), &[

@@ -217,7 +217,10 @@ fn a_node_without_backups_keeps_a_pause_until_the_file_ends_it() {
 fn a_source_that_is_created_again_repeats_no_revision_on_any_node() {
     let fleet = Fleet::new(200);
     let [a, b] = fleet.pair();
-    let mut alone = Node::start_with(fleet.sink.address, &[("ANKUSA_SOURCE_STORE_TYPE", "persistent")]);
+    let mut alone = Node::start_with(
+        fleet.sink.address,
+        &[("ANKUSA_SOURCE_STORE_TYPE", "persistent")],
+    );
     let settings = source(&fleet.sink);
     for node in [&a, &alone] {
         assert_eq!(node.order("POST", SOURCES, &settings).1["revision"], 1);
@@ -237,6 +240,7 @@ fn a_change_of_a_source_counts_the_hooks_of_every_node_and_names_one_that_is_dow
     let fleet = Fleet::new(200);
     let [a, mut b] = fleet.pair();
     let mut settings = source(&fleet.sink);
+    settings["on_no_match"] = "discard".into();
     settings["sinks"][0]["paused"] = true.into();
     settings["sinks"] = json!([settings["sinks"][0], { "type": "log" }]);
     let create_with_backlog = |b: &Node| {
@@ -244,7 +248,9 @@ fn a_change_of_a_source_counts_the_hooks_of_every_node_and_names_one_that_is_dow
         let before = queue(b)["dead"].clone();
         b.post("acme/pay", &json!(1));
         b.post("acme/pay", &json!(2));
-        b.until("the log sink", || queue(b)["waiting"] == 2 && queue(b)["dead"] == before);
+        b.until("the log sink", || {
+            queue(b)["waiting"] == 2 && queue(b)["dead"] == before
+        });
     };
     let delete = || {
         let target = format!("{SOURCE}?deliveries=dead_letter");
@@ -259,16 +265,34 @@ fn a_change_of_a_source_counts_the_hooks_of_every_node_and_names_one_that_is_dow
     };
     create_with_backlog(&b);
     for (key, value, expected) in [
-        ("when", "body == 1", "has 2 waiting hooks. A hook that already waits is delivered even if"),
-        ("transform", "[body]", "are delivered with the new settings (transform)"),
+        (
+            "when",
+            "body == 1",
+            "has 2 waiting hooks. A hook that already waits is delivered even if",
+        ),
+        (
+            "transform",
+            "[body]",
+            "are delivered with the new settings (transform)",
+        ),
         ("name", "renamed", "has 2 undelivered hooks"),
     ] {
         let found = warnings(key, value);
         assert!(found.contains(expected), "{found}");
     }
     assert!(!warnings("paused", "false").contains("waiting"));
-    expect(&a, "source remove-sink acme/pay --sink out", 1, &["2 hooks would not be delivered"]);
-    expect(&a, "source delete acme/pay --yes", 1, &["node b has waiting"]);
+    expect(
+        &a,
+        "source remove-sink acme/pay --sink out",
+        1,
+        &["2 hooks would not be delivered"],
+    );
+    expect(
+        &a,
+        "source delete acme/pay --yes",
+        1,
+        &["node b has waiting"],
+    );
     assert_eq!(delete(), json!([2, null]));
 
     b.until("the dead letters", || queue(&b)["dead"] == 2);
@@ -276,4 +300,28 @@ fn a_change_of_a_source_counts_the_hooks_of_every_node_and_names_one_that_is_dow
     b.stop();
     assert!(warnings("when", "body == 1").contains("node b does not answer"));
     assert_eq!(delete(), json!([0, ["b"]]));
+}
+
+#[test]
+fn the_audit_trail_of_a_fleet_has_the_rows_of_every_node() {
+    let fleet = Fleet::new(200);
+    let [a, mut b] = fleet.pair();
+    for (n, node) in [&a, &b, &a].into_iter().enumerate() {
+        assert_eq!(
+            node.order("PUT", LIMIT, &json!({ "max_queue": n + 1 })).0,
+            200
+        );
+    }
+    let page = |query: &str| a.get(&format!("/v1/audit?scope=fleet&limit=2{query}")).1;
+    let first = page("");
+    let second = page(&format!("&cursor={}", first["next"].as_str().unwrap()));
+    let rows = [&first, &second]
+        .into_iter()
+        .flat_map(|own| own["items"].as_array().unwrap());
+    assert_eq!(
+        Vec::from_iter(rows.map(|row| &row["node"])),
+        ["a", "b", "a"]
+    );
+    b.stop();
+    assert_eq!(page("")["scope"]["unanswered"][0]["node"], "b");
 }

@@ -162,41 +162,18 @@ impl BrokerSink {
         added: Additions<'a>,
     ) -> Message<'a> {
         let host = &*self.host;
-        let kind = &self.config.kind;
-        let mut headers = headers(delivery, self.config.sends_body);
-        headers.extend(
-            added
-                .event_type
-                .map(|event| ("ankusa_event_type".into(), event.as_bytes().into())),
-        );
-        let value = if kind.has_raw_body() {
-            headers.push((
-                "metadata".into(),
-                message::metadata(host, delivery, added, &self.forward)
-                    .await
-                    .into(),
-            ));
-            delivery.hook.body.to_vec()
-        } else if self.config.sends_body {
-            delivery.hook.body.to_vec()
-        } else {
-            message::encode(host, delivery, added, &self.forward, 0).await
+        let json = match Form::of(&self.config) {
+            Form::Envelope => message::encode(host, delivery, added, &self.forward, 0).await,
+            Form::Metadata => message::metadata(host, delivery, added, &self.forward).await,
+            Form::Body => Vec::new(),
         };
-        let mut message = Message {
-            destination: Arc::clone(&self.destination),
-            key: None,
-            key_if_compacted: None,
-            headers,
-            value: value.into(),
-        };
-        let outgoing = Outgoing {
-            sink: &self.config,
-            hook: &delivery.hook,
-            replay_id: delivery.replay_id,
-            key: added.key.or(self.config.key.as_deref()),
-        };
-        kind.complete(&outgoing, &mut message);
-        message
+        compose(
+            &self.config,
+            Arc::clone(&self.destination),
+            delivery,
+            added,
+            json,
+        )
     }
 
     async fn send(
@@ -243,6 +220,68 @@ impl BrokerSink {
             _ => unreachable!("the link was built for this transport"),
         }
     }
+}
+
+/// How a message carries the body of its hook.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// The value is the JSON message, which has the body in base64.
+    Envelope,
+    /// The value is the body, and the header [`METADATA`] has the rest of the JSON message.
+    Metadata,
+    /// The value is the body, and there is no JSON message.
+    Body,
+}
+
+pub(super) const METADATA: &str = "metadata";
+
+impl Form {
+    pub(super) fn of(sink: &BrokerSinkConfig) -> Form {
+        match (sink.kind.has_raw_body(), sink.sends_body) {
+            (true, _) => Form::Metadata,
+            (false, true) => Form::Body,
+            (false, false) => Form::Envelope,
+        }
+    }
+}
+
+/// Builds the message of a delivery. `json` is the part of the JSON message that the sink's [`Form`] needs.
+pub(super) fn compose<'a>(
+    sink: &'a BrokerSinkConfig,
+    destination: Arc<str>,
+    delivery: &'a Delivery<'a>,
+    added: Additions<'a>,
+    json: Vec<u8>,
+) -> Message<'a> {
+    let mut headers = headers(delivery, sink.sends_body);
+    headers.extend(
+        added
+            .event_type
+            .map(|event| ("ankusa_event_type".into(), event.as_bytes().into())),
+    );
+    let value = match Form::of(sink) {
+        Form::Envelope => json,
+        Form::Metadata => {
+            headers.push((METADATA.into(), json.into()));
+            delivery.hook.body.to_vec()
+        }
+        Form::Body => delivery.hook.body.to_vec(),
+    };
+    let mut message = Message {
+        destination,
+        key: None,
+        key_if_compacted: None,
+        headers,
+        value: value.into(),
+    };
+    let outgoing = Outgoing {
+        sink,
+        hook: &delivery.hook,
+        replay_id: delivery.replay_id,
+        key: added.key.or(sink.key.as_deref()),
+    };
+    sink.kind.complete(&outgoing, &mut message);
+    message
 }
 
 async fn publish(

@@ -54,7 +54,17 @@ pub(super) async fn metadata(
     forward: &ForwardRule,
 ) -> Vec<u8> {
     let sha256 = body_sha256(host, delivery, added).await;
-    let mut json = head(delivery, added, forward, &sha256);
+    metadata_with(delivery, added, forward, &sha256)
+}
+
+/// Like [`metadata`], with the hash of the body.
+pub(super) fn metadata_with(
+    delivery: &Delivery<'_>,
+    added: Additions<'_>,
+    forward: &ForwardRule,
+    sha256: &[u8; 32],
+) -> Vec<u8> {
+    let mut json = head(delivery, added, forward, sha256);
     json.push(b'}');
     json
 }

@@ -207,6 +207,17 @@ responses! {
         pub body: Option<String>,
         /// The same body in base64. Null if the sink would receive nothing.
         pub body_base64: Option<String>,
+        /// The message that carries the body. Absent for an HTTP sink and a log sink.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub message: Option<MessagePreview>,
+    }
+
+    /// What a broker, a queue, a database or a file would hold for a hook.
+    pub struct MessagePreview {
+        /// The names and values that are stored beside the message's value.
+        pub headers: Vec<[String; 2]>,
+        /// The value: a JSON message that has the body in `body_base64`. Null if the value is the body itself.
+        pub envelope: Option<String>,
     }
 
     /// The requests of the last hour, by source and over time.

@@ -5,7 +5,7 @@ use ankusa_delivery::sinks::preview::{self, Verdict};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{Preview, SinkPreview};
+use super::{MessagePreview, Preview, SinkPreview};
 
 /// The text of a result that may be absent, and that of its error.
 fn split<E: ToString>(result: Option<Result<String, E>>) -> (Option<String>, Option<String>) {
@@ -64,6 +64,10 @@ impl SinkPreview {
                         view.content_type = Some(content.content_type);
                         view.request = content.request;
                         view.headers = content.headers;
+                        view.message = content.message.map(|message| MessagePreview {
+                            headers: message.headers,
+                            envelope: message.envelope,
+                        });
                         view.body_base64 = Some(STANDARD.encode(&content.body));
                         view.body = String::from_utf8(content.body).ok();
                     }

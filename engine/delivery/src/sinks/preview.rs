@@ -1,5 +1,6 @@
 //! Computes what each sink of a source would receive, with the code that delivers it. Does no I/O.
 
+use ankusa_config::sink_types::Transport;
 use ankusa_config::{Config, HttpSinkConfig, REDACTED, Secret, SinkKind, resolved};
 use ankusa_net::client::FixedHeaders;
 use ankusa_routing::{Decision, EventType, Request, RoutingError, Shaped, never_yield};
@@ -7,6 +8,8 @@ use ankusa_wal::Envelope;
 use aws_lc_rs::digest;
 use futures_lite::future::block_on;
 
+use super::broker::{self, Form};
+use super::message::{self, MessageWriter};
 use super::request::{OwnHeaders, RequestHead};
 use super::rewrite::{RewriteError, Rewriter};
 use super::shaping::{self, Additions};
@@ -44,6 +47,16 @@ pub struct Content {
     pub body: Vec<u8>,
     /// The result of `key_from`.
     pub key: Option<Result<String, RoutingError>>,
+    /// `None` for an HTTP sink and a log sink.
+    pub message: Option<StoredMessage>,
+}
+
+/// The message that a broker, a queue, a database or a file would hold.
+pub struct StoredMessage {
+    /// What the destination stores beside the value.
+    pub headers: Vec<[String; 2]>,
+    /// The value, if it is the JSON message and not the body itself.
+    pub envelope: Option<String>,
 }
 
 /// Blocks.
@@ -166,6 +179,62 @@ fn content(
         content_type: text(delivery.hook.content_type),
         body: delivery.hook.body.into(),
         key: shaped.key.clone(),
+        message: stored_message(&sink.config.kind, &delivery, added, &forward),
+    })
+}
+
+fn sha256_of(body: &[u8]) -> [u8; 32] {
+    let mut sha256 = [0; 32];
+    sha256.copy_from_slice(digest::digest(&digest::SHA256, body).as_ref());
+    sha256
+}
+
+fn stored_message(
+    kind: &SinkKind,
+    delivery: &Delivery<'_>,
+    added: Additions<'_>,
+    forward: &ForwardRule,
+) -> Option<StoredMessage> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let sha256 = || sha256_of(delivery.hook.body);
+    let envelope = || MessageWriter::begin(delivery, added, forward, &sha256(), 0).finish();
+    let sink = match kind {
+        SinkKind::Http(_) | SinkKind::Log => return None,
+        SinkKind::File { .. } => {
+            return Some(StoredMessage {
+                headers: Vec::new(),
+                envelope: Some(text(&envelope())),
+            });
+        }
+        SinkKind::Broker(sink) => sink,
+    };
+    let form = Form::of(sink);
+    let json = match form {
+        Form::Envelope => envelope(),
+        Form::Metadata => message::metadata_with(delivery, added, forward, &sha256()),
+        Form::Body => Vec::new(),
+    };
+    let mut built = broker::compose(
+        sink,
+        sink.destination.as_str().into(),
+        delivery,
+        added,
+        json,
+    );
+    if sink.sends_body {
+        super::request_headers::add(&mut built.headers, sink, &delivery.hook, forward);
+    }
+    // A pull sink hands out only the value. A table takes the other headers as columns that repeat the metadata.
+    let is_stored = |name: &str| match sink.kind.transport() {
+        Transport::Pull(_) => false,
+        _ => form != Form::Metadata || name == broker::METADATA,
+    };
+    let headers = built.headers().filter(|(name, _)| is_stored(name));
+    Some(StoredMessage {
+        headers: headers
+            .map(|(name, value)| [name.into(), text(value)])
+            .collect(),
+        envelope: (form == Form::Envelope).then(|| text(&built.value)),
     })
 }
 
@@ -184,9 +253,8 @@ fn http_headers(
     let Some(own) = OwnHeaders::new(&own) else {
         return FixedHeaders::new(|_| {});
     };
-    let (mut id, mut sha256) = ([0; 36], [0; 32]);
+    let (mut id, sha256) = ([0; 36], sha256_of(delivery.hook.body));
     delivery.hook.id.write_text(&mut id);
-    sha256.copy_from_slice(digest::digest(&digest::SHA256, delivery.hook.body).as_ref());
     // The secret may be missing from the operator's environment.
     let is_signed = (!sink.secrets.is_empty() || !sink.allow_unsigned)
         && !added.request.is_some_and(|own| own.signs_as_provider());

@@ -133,6 +133,9 @@ pub(super) fn check(subject: Subject<'_>) -> Value {
     hooks.extend((2..8).map(|n| post(n, text)));
     let (large, _) = post(8, &"x".repeat(subject.oversized.0));
     hooks.extend((9..15).map(|n| post(n, text)));
+    let previewed = hooks.last().unwrap().0.clone();
+    let preview =
+        node.get(&format!("/v1/hooks/{previewed}/preview")).1["sinks"][0]["message"].take();
     expect(&node, "sink resume --source s", 0, &[]);
     match is_http {
         true => node.until("the rejection", || {
@@ -160,6 +163,21 @@ pub(super) fn check(subject: Subject<'_>) -> Value {
     // What counts as delivered is on the server, not in a buffer of the node.
     node.child.kill().unwrap();
     let messages = (subject.read)();
+    if has_envelope {
+        let message = messages
+            .iter()
+            .find(|m| m["value"]["id"] == previewed)
+            .unwrap();
+        let envelope: Value = serde_json::from_str(preview["envelope"].as_str().unwrap()).unwrap();
+        assert_eq!(envelope, message["value"]);
+        for header in preview["headers"].as_array().unwrap() {
+            assert_eq!(
+                message["headers"][header[0].as_str().unwrap()],
+                header[1],
+                "{header}"
+            );
+        }
+    }
     if let Some((id, body)) = plain {
         let message = messages.iter().find(|m| m["value"] == body).unwrap();
         let headers = &message["headers"];

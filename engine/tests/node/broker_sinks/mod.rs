@@ -347,3 +347,28 @@ fn a_body_that_sqs_cannot_carry_is_a_dead_letter_and_its_replay_has_ten_attribut
     assert_eq!(request["MessageBody"], r#"["a"]"#);
     assert_eq!(request["MessageAttributes"].as_object().unwrap().len(), 10);
 }
+
+#[test]
+fn sink_test_shows_the_message_and_the_api_the_address_without_its_password() {
+    let redis = "type: redis, url: 'redis://u:CANARY@127.0.0.1:1/2', stream: s, paused: true, transform: '[body]'";
+    let node = start([
+        ("wrapped", redis.into()),
+        ("plain", format!("{redis}, message: body")),
+    ]);
+    let encoded = format!(r#""body_base64":"{}""#, BASE64_STANDARD.encode("[7]"));
+    let test = |source: &str, parts: &[&str]| {
+        expect(
+            &node,
+            &format!("sink test --source {source} --data 7"),
+            0,
+            parts,
+        )
+    };
+    test("wrapped", &["ankusa_message_version: 1", &encoded, "[7]"]);
+    assert!(!test("plain", &["ankusa_received_at", "[7]"]).contains("body_base64"));
+    let source = node.get("/v1/tenants/default/sources/plain").1;
+    assert_eq!(
+        source["settings"]["sinks"][0]["url"],
+        "redis://127.0.0.1:1/[REDACTED]"
+    );
+}

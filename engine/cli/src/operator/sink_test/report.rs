@@ -70,8 +70,18 @@ fn render_sink(sink: &SinkPreview) -> String {
     sink.hints
         .iter()
         .for_each(|hint| add("Hint", &Some(hint.clone())));
-    let headers = sink.headers.iter();
+    let message = sink.message.as_ref();
+    let headers = message.map_or(&sink.headers, |own| &own.headers).iter();
     lines.extend(headers.map(|[name, value]| format!("  {}: {}", escape(name), escape(value))));
+    if let Some(envelope) = message.and_then(|own| own.envelope.as_ref()) {
+        let label = "  The body in its body_base64:".into();
+        lines.extend([
+            String::new(),
+            block(envelope.as_bytes()),
+            String::new(),
+            label,
+        ]);
+    }
     if let Some(Ok(body)) = sink.body_base64.as_ref().map(|body| STANDARD.decode(body)) {
         lines.extend([String::new(), block(&body)]);
     }

@@ -13,7 +13,7 @@ use super::key::{Data, Fallback, Key, Kind};
 use super::problem::Place;
 use super::secret::REDACTED;
 use super::table::{children, fits, join, row};
-use super::text::{Show, parse_url};
+use super::text::{Show, shown_url};
 use super::values::{Values, default};
 
 /// The effective value of one key.
@@ -249,12 +249,7 @@ fn show(key: &Key, data: &Data) -> Value {
         _ if key.hidden() => json!(REDACTED),
         (Data::Int(n), _) => json!(n),
         (Data::Bool(on), _) => json!(on),
-        (Data::Text(text), Kind::Text(rule)) if rule.show == Show::Origin => {
-            match parse_url(text) {
-                Ok(url) => json!(format!("{url:?}")),
-                Err(_) => json!(REDACTED),
-            }
-        }
+        (Data::Text(text), Kind::Text(rule)) if rule.show == Show::Origin => json!(shown_url(text)),
         (Data::Text(text), _) => json!(text),
         // One path is shown as it is usually written.
         (Data::Texts(paths), _) if key.path == "sources.*.split.json" && paths.len() == 1 => {

@@ -306,6 +306,13 @@ pub fn parse_url(text: &str) -> Result<SinkUrl, &'static str> {
     })
 }
 
+/// A URL without the parts that can hold a secret.
+pub(crate) fn shown_url(text: &str) -> String {
+    let of_http = parse_url(text).ok().map(|url| format!("{url:?}"));
+    (of_http.or_else(|| crate::sink_types::server::shown_url(text)))
+        .unwrap_or_else(|| REDACTED.into())
+}
+
 /// Parses an entry of `egress.allow`.
 ///
 /// # Errors

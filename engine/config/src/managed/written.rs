@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 
 use crate::key::{Key, Kind};
-use crate::text::{Show, parse_url};
+use crate::text::{Show, shown_url};
 use crate::{REDACTED, table};
 
 const SOURCE: &str = "sources.*";
@@ -88,8 +88,7 @@ fn redact_at(pattern: &str, value: &Value) -> Value {
         // A value without a row is not known to be public.
         _ if key.is_none_or(Key::hidden) => REDACTED.into(),
         (_, Some(Kind::Text(rule))) if rule.show == Show::Origin => {
-            let url = value.as_str().and_then(|text| parse_url(text).ok());
-            url.map_or(REDACTED.into(), |url| format!("{url:?}").into())
+            shown_url(value.as_str().unwrap_or_default()).into()
         }
         _ => value.clone(),
     }
@@ -145,7 +144,7 @@ fn children<'a>(pattern: &str, value: &'a Value) -> Vec<(String, String, &'a Val
         .collect()
 }
 
-/// Puts the value of `old` wherever `new` has its redacted form.
+/// Puts the value of `old` wherever `new` has its redacted form, or only the placeholder.
 pub(super) fn keep_secrets(old: &Value, new: &mut Value) {
     keep_at(SOURCE, old, &redact(old), new);
 }
@@ -188,7 +187,9 @@ fn keep_at(pattern: &str, old: &Value, shown: &Value, new: &mut Value) {
                 }
             }
         }
-        _ if new == shown && shown.as_str().is_some_and(|text| text.contains(REDACTED)) => {
+        _ if (new == shown || *new == REDACTED)
+            && shown.as_str().is_some_and(|text| text.contains(REDACTED)) =>
+        {
             new.clone_from(old)
         }
         _ => {}
@@ -291,6 +292,33 @@ mod tests {
         assert!(!shown.to_string().contains("CANARY"), "{shown}");
         keep_secrets(&stored(), &mut shown);
         assert_eq!(shown, stored());
+    }
+
+    #[test]
+    fn the_url_of_a_server_shows_only_its_hosts_and_is_restored() {
+        for (url, expected) in [
+            (
+                "redis://u:CANARY@cache:6380/2",
+                "redis://cache:6380/[REDACTED]",
+            ),
+            ("amqps://CANARY:x@[::1]", "amqps://[::1]/[REDACTED]"),
+            (
+                "postgres://u@a:1,b/d?password=CANARY",
+                "postgres://a:1,b/[REDACTED]",
+            ),
+            ("postgres:///d?host=a&port=7", "postgres://a:7/[REDACTED]"),
+            ("redis://u:12/CANARY@cache", REDACTED),
+            ("redis://u:12?CANARY@cache", REDACTED),
+            ("redis://u:12#CANARY@cache", REDACTED),
+            ("redis://u:CANARY", REDACTED),
+        ] {
+            let with = |url: &str| json!({ "sinks": [{ "type": "redis", "url": url }] });
+            assert_eq!(redact(&with(url)), with(expected));
+            for mut given in [with(expected), with(REDACTED)] {
+                keep_secrets(&with(url), &mut given);
+                assert_eq!(given, with(url));
+            }
+        }
     }
 
     #[test]

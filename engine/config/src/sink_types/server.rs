@@ -139,6 +139,25 @@ impl Server {
     }
 }
 
+/// The scheme and the hosts of a server's URL, followed by a placeholder for the rest. `None` if it is malformed,
+/// because a password with a special character could then be taken for a host.
+pub(crate) fn shown_url(text: &str) -> Option<String> {
+    let (scheme, _) = text.split_once("://")?;
+    let urls = match scheme {
+        "postgres" | "postgresql" => super::postgres::hosts::split(text).ok()?,
+        "redis" | "rediss" | "amqp" | "amqps" => vec![text.into()],
+        _ => return None,
+    };
+    let address = |text: &String| {
+        let url = url::Url::parse(text).ok()?;
+        let rest = &url[url::Position::BeforePath..];
+        let address = &url[url::Position::BeforeHost..url::Position::AfterPort];
+        (!address.is_empty() && !rest.contains(['@', '#'])).then(|| address.to_owned())
+    };
+    let addresses = urls.iter().map(address).collect::<Option<Vec<_>>>()?;
+    Some(format!("{scheme}://{}/{REDACTED}", addresses.join(",")))
+}
+
 /// For a URL that has no parameters.
 pub(super) fn no_query(_: &str, _: &mut Server) -> Result<(), &'static str> {
     Err("parameters after ? are not supported")

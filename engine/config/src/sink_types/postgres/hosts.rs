@@ -5,7 +5,7 @@ use super::parameters::ParameterError;
 pub(super) const HOSTS_MAX: usize = 8;
 
 /// One URL for each host, in order. A malformed URL is left for the parser to refuse.
-pub(super) fn split(url: &str) -> Result<Vec<String>, ParameterError> {
+pub(in crate::sink_types) fn split(url: &str) -> Result<Vec<String>, ParameterError> {
     let Some((scheme, rest)) = url.split_once("://") else {
         return Ok(vec![url.into()]);
     };

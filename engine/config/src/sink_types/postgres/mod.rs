@@ -1,6 +1,6 @@
 //! `type: postgres`: one row per event in an inbox table.
 
-mod hosts;
+pub(super) mod hosts;
 mod parameters;
 
 use ankusa_net::client::Checks;

@@ -35,7 +35,7 @@ pub struct Parameters {
 
 /// No text has a value, which may be secret.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ParameterError {
+pub(in crate::sink_types) enum ParameterError {
     #[error("sslmode must be disable, allow, prefer, require, verify-ca or verify-full")]
     Mode,
     #[error("the parameter {0} is not supported; name the hosts before the database")]

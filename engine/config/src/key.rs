@@ -314,6 +314,12 @@ impl Key {
                         want: format!("{}: {why}", rule.want),
                     })
                 }
+                Err(_) if std::ptr::eq(rule, &super::text::ANY) => {
+                    Err(Fault::Rule(match given.raw {
+                        Some(_) => format!("{} is empty", given.show()),
+                        None => "must not be empty".into(),
+                    }))
+                }
                 Err("") => Err(not_valid()),
                 Err(why) => Err(Fault::NotValid {
                     got: given.show(),

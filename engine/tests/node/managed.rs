@@ -387,3 +387,37 @@ fn status_follows_the_source_in_effect() {
     assert_eq!(sinks.len(), 1, "{status}");
     assert_eq!(sinks[0]["type"], "log");
 }
+
+#[test]
+fn an_error_or_a_warning_says_what_to_write() {
+    let settings = "wal: { segment_bytes: 16 MiB }\nsource_store: { type: persistent }\n";
+    let node = Node::start_as(free_port(), &[], settings, "");
+    let plan = |sink: Value| {
+        let source = json!({
+            "provider": "github",
+            "secret": "8fj3k29dk3l1m4n5",
+            "on_no_match": "discard",
+            "sinks": [sink],
+        });
+        node.order("POST", &format!("{PAY}/plan"), &source)
+            .1
+            .to_string()
+    };
+    let when = |text: &str| json!({ "type": "log", "when": text });
+    for (sink, expected) in [
+        (
+            when("'||' != body.a && body.b"),
+            "column 16: write `and` in place of `&&`",
+        ),
+        (when("body.a || body.b"), "write `or` in place of `||`"),
+        (when("!body.a"), "write `not` in place of `!`"),
+        (
+            json!({ "type": "redis", "url": "redis://127.0.0.1:1", "stream": "" }),
+            "stream: must not be empty",
+        ),
+        (json!({ "type": "log" }), "set http.max_body_bytes to 25MiB"),
+    ] {
+        let found = plan(sink);
+        assert!(found.contains(expected), "{found}");
+    }
+}

@@ -265,6 +265,18 @@ impl Config {
     }
 }
 
+/// How to allow GitHub's largest body. A managed source cannot set a higher limit than the configuration file has.
+fn step_to_github_limit(config: &Config, source: &Source) -> &'static str {
+    let is_capped = source.is_managed() && config.largest_body().0 < 25 << 20;
+    match (is_capped, source.as_written().max_body_bytes) {
+        (false, _) => "set it to 25MiB",
+        (true, None) => "set http.max_body_bytes to 25MiB in the node's configuration file",
+        (true, Some(_)) => {
+            "remove this key, and set http.max_body_bytes to 25MiB in the node's configuration file"
+        }
+    }
+}
+
 /// Warns about settings with which a provider's hooks would be refused or could be forged.
 pub(crate) fn provider_warnings(
     config: &Config,
@@ -280,7 +292,7 @@ pub(crate) fn provider_warnings(
     let (key, text) = match &source.verify {
         VerifyConfig::GitHub { .. } if limit < GITHUB_BODY_BYTES => (
             "max_body_bytes",
-            format!("the limit is {limit} bytes, but GitHub sends up to 25 MB and does not retry a refused hook; set it to 25MiB"),
+            format!("the limit is {limit} bytes, but GitHub sends up to 25 MB and does not retry a refused hook; {}", step_to_github_limit(config, source)),
         ),
         VerifyConfig::Stripe { secrets, .. } if secrets.iter().any(is_api_key) => (
             "verify.secret",

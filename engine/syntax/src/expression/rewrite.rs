@@ -31,7 +31,7 @@ pub(super) fn rewrite(
     check_size(text)?;
     let tree = parse_expr(text).map_err(|error| {
         let offset = error.range().map_or(0, |range| range.start);
-        SyntaxError::at(text, offset, message_of(&error))
+        foreign_operator(text).unwrap_or_else(|| SyntaxError::at(text, offset, message_of(&error)))
     })?;
     let mut writer = Writer {
         text,
@@ -51,6 +51,21 @@ pub(super) fn rewrite(
         last.patterns = writer.patterns;
     }
     Ok((writer.parts, writer.inputs))
+}
+
+/// The error for the first logical operator of another language in an expression that does not parse.
+fn foreign_operator(text: &str) -> Option<SyntaxError> {
+    let tokens = tokenize(text, true, Default::default()).map_while(Result::ok);
+    // Only the start of a token is examined, so that the text of a string is not taken for an operator.
+    let ends = tokens.map(|(_, span)| span.end_offset as usize);
+    std::iter::once(0).chain(ends).find_map(|end| {
+        let rest = text.get(end..)?.trim_start();
+        let (written, word) = [("&&", "and"), ("||", "or"), ("!", "not")]
+            .into_iter()
+            .find(|(written, _)| rest.starts_with(written) && !rest.starts_with("!="))?;
+        let message = format!("write `{word}` in place of `{written}`");
+        Some(SyntaxError::at(text, text.len() - rest.len(), message))
+    })
 }
 
 fn too_deep() -> String {

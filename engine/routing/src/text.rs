@@ -1,4 +1,5 @@
-//! Finds text in a body as a person reads it: in any letter case, inside JSON escapes and in form values. Pure.
+//! Finds text in a body as a person reads it: in any letter case, inside JSON escapes and in form values, and
+//! with any spacing between the tokens of JSON. Pure.
 
 use std::borrow::Cow;
 
@@ -21,7 +22,7 @@ pub struct Text {
 
 impl Text {
     pub fn new(text: &str) -> Result<Text, regex::Error> {
-        let pattern = RegexBuilder::new(&regex::escape(text))
+        let pattern = RegexBuilder::new(&pattern_of(text))
             .case_insensitive(true)
             .build()?;
         let escape = match text.contains(|c| c < ' ' || "\"\\/".contains(c)) {
@@ -68,6 +69,49 @@ impl Text {
         }
         self.pattern.is_match(&text)
     }
+}
+
+/// The pattern for a text. If the text has the name of a JSON member, as in `"name": "Ada"`, it may have been copied
+/// from an indented view. White space around its punctuation is then optional, except inside its strings.
+fn pattern_of(text: &str) -> String {
+    const SPACE: &str = "[ \t\r\n]*";
+    let pieces = split_at_quotes(text);
+    let Some(after_name) =
+        (1..pieces.len()).find(|at| pieces[*at].trim_ascii_start().starts_with(':'))
+    else {
+        return regex::escape(text);
+    };
+    let loosen = |piece: &str| {
+        let (mut pattern, mut rest) = (String::new(), piece);
+        while let Some(at) = rest.find(['{', '}', '[', ']', ',', ':']) {
+            let (before, mark) = (rest[..at].trim_ascii_end(), &rest[at..=at]);
+            pattern.extend([&regex::escape(before), SPACE, &regex::escape(mark), SPACE]);
+            rest = rest[at + 1..].trim_ascii_start();
+        }
+        pattern + &regex::escape(rest)
+    };
+    // The pieces lie inside and outside of strings by turns, and the one after a name is outside.
+    let patterns = pieces
+        .iter()
+        .enumerate()
+        .map(|(at, piece)| match at % 2 == after_name % 2 {
+            true => loosen(piece),
+            false => regex::escape(piece),
+        });
+    Vec::from_iter(patterns)
+        .join("\"")
+        .replace(&SPACE.repeat(2), SPACE)
+}
+
+/// Splits a text at the quotes that no backslash escapes.
+fn split_at_quotes(text: &str) -> Vec<&str> {
+    let mut is_escaped = false;
+    let is_quote = |character: char| {
+        let is_quote = character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        is_quote
+    };
+    text.split(is_quote).collect()
 }
 
 /// Decodes the JSON escapes. Everything else stays, so the text need not be valid JSON.
@@ -144,6 +188,17 @@ mod tests {
                 JSON,
                 br#"["https:\/\/a.example\/b"]"#,
             ),
+            (
+                r#""name": "Ngozi Okafor""#,
+                JSON,
+                br#"{"name":"Ngozi Okafor"}"#,
+            ),
+            (r#"name":"Ada"#, JSON, b"{\n  \"name\" : \"Ada\"\n}"),
+            (
+                r#"a\"", "n": [ 1,  2 ] }"#,
+                JSON,
+                br#"{"m":"a\"","n":[1,2]}"#,
+            ),
             ("say \"hi\"", JSON, br#"["\\","say \"hi\""]"#),
             ("😀", JSON, br#"["\ud83d\ude00"]"#),
             ("Müller", JSON, br#"["M\u00fcller \ud83d"]"#),
@@ -193,6 +248,8 @@ mod tests {
             ("a.c", JSON, r#"["abc"]"#),
             ("Muller", JSON, r#"["M\u00fcller"]"#),
             ("a b", JSON, r#"["a+b"]"#),
+            ("a, b", JSON, r#"["a,b"]"#),
+            (r#""n": "a, b""#, JSON, r#"{"n":"a,b"}"#),
             ("a b", FORM, r#"{"a":"a+b"}"#),
             ("a b", FORM, "n=a%2Bb"),
         ] {
@@ -210,5 +267,6 @@ mod tests {
     #[test]
     fn the_longest_text_compiles() {
         assert!(Text::new(&"k".repeat(4096)).is_ok());
+        assert!(Text::new(&format!("\":{}", "k,".repeat(2047))).is_ok());
     }
 }

@@ -3,19 +3,20 @@
 //! A quarantined hook is stored, but is delivered only if a replay job *releases* it. Runs on the admin core; each
 //! shard is read on its own core.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use ankusa_api::{Quarantine, QuarantinePurge, Quarantined, lossy};
 use ankusa_commit::rows::table;
 use ankusa_cores::Core;
-use ankusa_cores::ingest::{Entry, Usage, is_kept};
+use ankusa_cores::ingest::{Entry, Summary, Usage, is_kept};
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::End;
 use ankusa_jobs::replay::job::{Kind, Selection};
 use ankusa_net::types::{Request, StatusCode};
 use ankusa_quarantine::Direction;
-use ankusa_wal::{Disk, HookId, Host};
+use ankusa_wal::{Disk, Envelope, HookId, Host};
 use bytes::Bytes;
 use serde_json::{Map, json};
 
@@ -30,6 +31,9 @@ use super::{ActionGuard, Admin, hooks};
 
 const PURGE_LIMIT_DEFAULT: usize = 1000;
 const PURGE_LIMIT_MAX: usize = 10_000;
+/// A list reads the requests of this many rows for their event IDs and types, and each shard for at most this long.
+const SUMMARIES_MAX: usize = 100;
+const SUMMARIES_US: u64 = 500_000;
 
 fn selection(query: &Query<'_>) -> Result<Selection, Refused> {
     let mut members = Map::new();
@@ -131,8 +135,38 @@ pub(crate) async fn list(
         total: found.total.hooks,
         bytes: found.total.bytes,
     };
-    let items = found.rows.iter().map(|(id, row)| view(*id, row));
+    let ids = found.rows.iter().take(SUMMARIES_MAX).map(|(id, _)| *id);
+    let mut summaries = summaries(core, ids.collect()).await?;
+    let items = found.rows.iter().map(|(id, row)| {
+        let summary = summaries.remove(id).unwrap_or_default();
+        Quarantined {
+            dedupe_key: summary.dedupe_key,
+            event_type: summary.event_type,
+            ..view(*id, row)
+        }
+    });
     Ok(reply::page(core.host(), &page, items).await)
+}
+
+/// The summaries of those hooks that can be read in time.
+async fn summaries(
+    core: &Rc<Core>,
+    ids: Arc<[HookId]>,
+) -> Result<BTreeMap<HookId, Summary>, Refused> {
+    let answers = try_every_shard(core, move |core, shard| async move {
+        let (end_us, mut found) = (core.host().mono_us() + SUMMARIES_US, Vec::new());
+        for id in ids.iter().take_while(|_| core.host().mono_us() < end_us) {
+            let seq = shard.store.state().quarantined(*id);
+            if let Some(seq) = seq
+                && let Ok(stored) = shard.store.read(seq).await
+                && let Ok(hook) = Envelope::parse(&stored)
+            {
+                found.push((*id, Summary::of(&core, &hook).await));
+            }
+        }
+        Ok(found)
+    });
+    Ok(answers.await?.into_iter().flatten().collect())
 }
 
 /// `GET /v1/quarantine/{id}`.

@@ -45,3 +45,20 @@ fn composite_keys_survive_a_restart_and_missing_keys_are_reported() {
     node.start_again(&[]);
     assert_eq!(id(&node, b"status=paid&id=1"), first);
 }
+
+#[test]
+fn the_list_of_the_quarantine_has_the_event_id_and_type_that_a_request_states() {
+    let source = "  pay: { verify: { type: github, secret: sixteen-byte-key }, on_verify_failure: quarantine, \
+                  dedupe: { json: id }, event_type: { json: type }, sinks: [{ type: log }] }\n";
+    let node = Node::start_as(free_port(), &[], "", source);
+    assert_eq!(
+        send(&node, "pay", br#"{"id":"evt_7","type":"refund"}"#).0,
+        202
+    );
+    let row = &node.get("/v1/quarantine").1["items"][0];
+    assert_eq!(
+        [&row["dedupe_key"], &row["event_type"]],
+        ["evt_7", "refund"]
+    );
+    crate::commands::expect(&node, "quarantine list --table", 0, &["evt_7", "refund"]);
+}

@@ -86,11 +86,15 @@ pub(crate) fn run(context: &mut Context<'_>, command: QuarantineCommand) -> Resu
                     date(item.received_at),
                     text(&item.reason),
                     text(item.size),
+                    text(&item.event_type),
+                    format.key(item.dedupe_key.as_deref()),
                 ]
             });
             let table = table_with_optional(
-                ["ID", "NODE", "SOURCE", "RECEIVED", "REASON", "BYTES"],
-                &["SOURCE", "RECEIVED", "NODE", "BYTES"],
+                [
+                    "ID", "NODE", "SOURCE", "RECEIVED", "REASON", "BYTES", "TYPE", "KEY",
+                ],
+                &["SOURCE", "RECEIVED", "NODE", "BYTES", "TYPE", "KEY"],
                 rows,
             );
             context.print_list(format, &page, &filter.names, table)

@@ -57,7 +57,7 @@ pub use pipeline::{
 };
 pub use quarantine::delete::{delete_quarantined, quarantined_bytes};
 pub use quarantine::{
-    Entry, NotReleased, Quarantine, QuarantineLimits, Released, Usage, UsageBySource,
+    Entry, NotReleased, Quarantine, QuarantineLimits, Released, Summary, Usage, UsageBySource,
     quarantine_keys,
 };
 pub use screen::Screening;

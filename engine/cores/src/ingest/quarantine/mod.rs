@@ -8,6 +8,7 @@ pub(super) mod delete;
 mod entry;
 mod limits;
 mod release;
+mod summary;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -26,6 +27,7 @@ use futures_lite::FutureExt;
 pub use entry::Entry;
 pub use limits::{QuarantineLimits, Usage, UsageBySource};
 pub use release::{NotReleased, Released};
+pub use summary::Summary;
 
 use ankusa_commit::dual::ShardLog;
 use ankusa_commit::group::Commit;

@@ -1,6 +1,8 @@
 // Turns the bytes of a body into text for display.
 
-import { hexDump, indentJson } from "./format.js";
+import { h } from "./dom.js";
+import { bytes, hexDump, indentJson } from "./format.js";
+import { small } from "./widgets.js";
 
 const TEXT_BYTES_MAX = 256 * 1024;
 const HEX_BYTES_MAX = 4096;
@@ -96,4 +98,14 @@ export async function decode(data, contentType) {
   }
   const isForm = contentType?.startsWith("application/x-www-form-urlencoded") && /^[^\s{["=]+=/.test(raw);
   return { text: isForm ? formFields(raw, charset) : indentJson(raw), isGzip, cutAt: isCut && TEXT_BYTES_MAX };
+}
+
+/**
+ * @param {Uint8Array<ArrayBuffer>} data
+ * @param {Maybe<string>} contentType
+ */
+export async function bodyView(data, contentType) {
+  const { text, isGzip, cutAt } = await decode(data, contentType);
+  const notes = [contentType, isGzip && "decoded from gzip", cutAt && `first ${bytes(cutAt)}`];
+  return { text: h("pre", { tabindex: 0 }, text), note: small(notes.filter(Boolean).join(", ")) };
 }

@@ -1,36 +1,16 @@
 // Dead letters, with replay and purge.
 
-import { act, confirmCount, pin, postAll, selectionsOf, withTenant } from "../actions.js";
+import { pin, selectionsOf, withTenant } from "../actions.js";
 import { h } from "../dom.js";
 import { Filters } from "../filters.js";
-import { describeFilter, describeRows, fullName, number, plural, sum, words } from "../format.js";
+import { describeFilter, describeRows, fullName, number, words } from "../format.js";
 import { replayMatching, replaySelected } from "../jobs.js";
 import { PagedList, pagesOf } from "../list.js";
 import { PreviewPanel } from "../preview.js";
+import { purge } from "../purge.js";
 import { button, card, code, heading, hookLink, link, small, time } from "../widgets.js";
 
 const CAUSES_SHOWN = 10;
-
-/**
- * Counts the selected dead letters and purges them after confirmation.
- * @param {Context} context
- * @param {object[]} selections
- * @param {string} description of the selections
- */
-async function purge(context, selections, description) {
-  /** @type {(isDryRun: boolean) => Promise<Api["DeadLetterPurge"][]>} */
-  const request = (dry_run) => postAll(context, "dlq/purge", selections, { dry_run });
-  const isConfirmed = await confirmCount(context, "Purge", "bad", async () => {
-    const total = sum(await request(true), "matched");
-    const details = h("p", {}, `${description} Purged dead letters are permanently deleted.`);
-    return { total, object: plural(total, "dead letter"), details };
-  });
-  if (!isConfirmed) return;
-  await act(context, async () => {
-    const responses = await request(false);
-    return { text: `Purged ${plural(sum(responses, "purged"), "dead letter")}.`, responses };
-  });
-}
 
 /**
  * The largest groups of dead letters with the same sink and cause, each with a replay.

@@ -2,10 +2,11 @@
 
 import { ApiError, NAME, NAME_RULE, get, path } from "../api.js";
 import { fill, h } from "../dom.js";
-import { REDACTED, fullName, words } from "../format.js";
+import { markInvalid, showBesideField } from "../field-errors.js";
+import { fullName, words } from "../format.js";
 import { SecretRows } from "../secrets.js";
-import { sinkFields } from "../sink-form.js";
-import { nameOfSink, saveSource } from "../source-change.js";
+import { SinkEditor } from "../sink-editor.js";
+import { saveSource } from "../source-change.js";
 import { trySink } from "../trial.js";
 import {
   button,
@@ -16,7 +17,6 @@ import {
   labelled,
   link,
   markdown,
-  messageOf,
   navigate,
   notice,
   row,
@@ -24,8 +24,6 @@ import {
   small,
 } from "../widgets.js";
 
-/** A trial is repeated after this time without typing. */
-const TYPING_MS = 400;
 /** The controls of the form that are not settings. */
 const NOT_SAVED = ["sample", "new_type"];
 
@@ -80,45 +78,6 @@ function valuesOf(controls) {
 }
 
 /**
- * Shows an error beside a field. The first such field gets the focus.
- * @param {HTMLElement} control
- * @param {string} text
- */
-function markInvalid(control, text) {
-  const error = h("small", { class: "field-error", role: "alert" }, text);
-  control.closest("fieldset > *, .fields > *, .live > *")?.append(error);
-  for (const section of control.closest("fieldset")?.querySelectorAll("details") ?? []) {
-    section.open ||= section.contains(control);
-  }
-  if (!control.closest("form")?.querySelector("[aria-invalid]")) control.focus();
-  control.ariaInvalid = "true";
-}
-
-/**
- * Whether a field has a value that the node has hidden.
- * @param {Element} control
- */
-const isHidden = (control) => "value" in control && String(control.value).includes(REDACTED);
-
-/**
- * Shows a validation error beside the field that it names, such as `sinks[0].url`. False if there is no such field.
- * @param {HTMLFormElement} form
- * @param {ApiError} error
- */
-function showBesideField(form, { key = "", message }) {
-  const [, sink, name, index = 0] = /^(?:sinks\[(\d+)\]\.)?([\w.-]+)(?:\[(\d+)\])?$/.exec(key) ?? [];
-  const group = form.querySelectorAll("fieldset").item(sink ? Number(sink) + 1 : 0);
-  // One field has all headers.
-  const control =
-    name && group?.querySelectorAll(`[name="${name.replace(/^headers\..*/, "headers")}"]`).item(Number(index));
-  if (!(control instanceof HTMLElement)) return false;
-  const hasPlaceholder = isHidden(control) && message.includes("placeholder");
-  const text = message.replace(`Invalid ${key}: `, "");
-  markInvalid(control, hasPlaceholder ? `Enter the whole value. A changed value cannot contain ${REDACTED}.` : text);
-  return true;
-}
-
-/**
  * An editor for the settings that have no field.
  * @param {string} label
  * @param {Settings} settings
@@ -142,85 +101,6 @@ function otherSettings(label, settings) {
       return value;
     },
   };
-}
-
-/** @param {Settings} sink */
-const isPaused = ({ paused }) => String(paused) === "true";
-
-/** The fields of one sink, and the trial of its expressions. */
-class SinkEditor {
-  #trials = 0;
-  #result = h("div", { class: "wide trial", role: "status" });
-  #settings;
-  #state;
-  #readFields;
-
-  /**
-   * @param {Api["SinkKey"][]} keys
-   * @param {Settings} settings
-   * @param {Maybe<(editor: SinkEditor) => void>} remove
-   * @param {Maybe<(sink: Settings) => Promise<Child>>} trial absent if there is no history
-   * @param {Api["Sink"]} [state] of a sink that is stored
-   */
-  constructor(keys, settings, remove, trial, state) {
-    // A button can pause or resume a sink without changing its setting. The field shows the state.
-    const shown = state && state.paused !== isPaused(settings) ? { ...settings, paused: state.paused } : settings;
-    const { common, rare, read } = sinkFields(keys, shown);
-    this.#settings = settings;
-    this.#state = state;
-    this.#readFields = read;
-    const controls = [
-      trial && button("Try on recent hooks", () => this.#show(trial)),
-      remove && button("Remove sink", () => remove(this)),
-    ];
-    const legend = h("legend", {}, remove ? `Sink of type ${settings.type}` : `Sink ${settings.name}`);
-    this.element = h(
-      "fieldset",
-      {},
-      legend,
-      common,
-      h("div", { class: "row wide" }, controls),
-      this.#result,
-      remove && rare,
-    );
-    let timer = 0;
-    this.element.addEventListener("input", () => {
-      clearTimeout(timer);
-      if (trial && this.#trials) timer = setTimeout(() => this.#show(trial), TYPING_MS);
-    });
-  }
-
-  /** @returns {Settings} */
-  read() {
-    const sink = this.#readFields();
-    const keepsState = this.#state?.sink === nameOfSink(sink) && this.#state.paused === isPaused(sink);
-    return keepsState && this.#state?.paused !== isPaused(this.#settings)
-      ? { ...sink, paused: this.#settings.paused }
-      : sink;
-  }
-
-  /** The pause or resume that the form asks for, if any. */
-  pauseChanges() {
-    const fields = this.#readFields();
-    const [sink, paused] = [nameOfSink(fields), isPaused(fields)];
-    return this.#state?.sink === sink && this.#state.paused !== paused ? [{ sink, paused }] : [];
-  }
-
-  /** The fields that must be entered again, because the node keeps a hidden value under the name of its sink. */
-  lostFields() {
-    const isRenamed = this.#state && this.#state.sink !== nameOfSink(this.#readFields());
-    const controls = /** @type {HTMLElement[]} */ ([...this.element.querySelectorAll("input, textarea")]);
-    return isRenamed ? controls.filter((control) => isHidden(control) && !control.closest("[hidden]")) : [];
-  }
-
-  /** @param {(sink: Settings) => Promise<Child>} trial */
-  async #show(trial) {
-    const own = ++this.#trials;
-    const content = await Promise.resolve()
-      .then(() => trial(this.read()))
-      .catch((error) => notice("bad", messageOf(error).replace("sinks[0].", "")));
-    if (own === this.#trials) fill(this.#result, content);
-  }
 }
 
 /**

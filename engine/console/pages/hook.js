@@ -1,7 +1,7 @@
 // One hook: its timeline, its request, and what each sink answered and would receive now.
 
 import { client, get, path, scope } from "../api.js";
-import { decode, fromBase64 } from "../body.js";
+import { bodyView, fromBase64 } from "../body.js";
 import { cancel } from "../cancel.js";
 import { h } from "../dom.js";
 import { erase } from "../erase.js";
@@ -247,16 +247,6 @@ function timeline({ state, received_at, events, deliveries, refusal_reason, quar
     release && step(state in RELEASES ? "muted" : "accent", release.at, RELEASES[state] ?? "Released"),
     steps.sort((a, b) => a.at - b.at || 0).map(({ item }) => item),
   );
-}
-
-/**
- * @param {Uint8Array<ArrayBuffer>} data
- * @param {Maybe<string>} contentType
- */
-async function bodyView(data, contentType) {
-  const { text, isGzip, cutAt } = await decode(data, contentType);
-  const notes = [contentType, isGzip && "decoded from gzip", cutAt && `first ${bytes(cutAt)}`];
-  return { text: h("pre", { tabindex: 0 }, text), note: small(notes.filter(Boolean).join(", ")) };
 }
 
 /**

@@ -38,6 +38,18 @@ export async function withTenant({ scope, get }, filter) {
 }
 
 /**
+ * Limits a filter to the hooks that were received up to a time, if one is given.
+ * @param {Query} filter
+ * @param {number} [time]
+ * @returns {Query}
+ */
+export function receivedBy(filter, time) {
+  if (time === undefined) return filter;
+  // A period must not end before it starts.
+  return { ...filter, until: Math.min(Math.max(time, Number(filter.since ?? 0)), Number(filter.until ?? Infinity)) };
+}
+
+/**
  * Limits a filter to the hooks that have arrived by the node's clock, so that later ones are not affected.
  * @param {Context} context
  * @param {Query} filter
@@ -47,13 +59,12 @@ export async function withTenant({ scope, get }, filter) {
 export async function pin({ get }, filter, isOfDeadLetters = false) {
   /** @type {Status} */
   const { now } = await get("status");
-  // A period must not end before it starts.
-  const until = Math.min(Math.max(now, Number(filter.since ?? 0)), Number(filter.until ?? Infinity));
-  if (!isOfDeadLetters) return { ...filter, until };
+  const pinned = receivedBy(filter, now);
+  if (!isOfDeadLetters) return pinned;
   // The node stores the time of a failure in whole seconds, so the count must wait for the end of this one.
   const restMs = 1000 - (now % 1000);
   await new Promise((resolve) => setTimeout(resolve, restMs));
-  return { ...filter, until, died_until: now + restMs - 1 };
+  return { ...pinned, died_until: now + restMs - 1 };
 }
 
 /**

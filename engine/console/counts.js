@@ -5,12 +5,18 @@ import { get } from "./api.js";
 const [HOUR_MS, DAY_MS] = [3_600_000, 86_400_000];
 const PAGE_MAX = 1000;
 const AGE_MAX_MS = 10_000;
-/** While hooks only flow, the console waits this many times as long as the node took to count them. */
+/** Before the console repeats a read unasked, it waits this many times as long as the read took. */
 const REST_FACTOR = 10;
 const REST_MAX_MS = 30_000;
 
 /** @typedef {{ since: number, until: number, requests: Counts, deliveries: Counts }} Bar */
 /** @typedef {{ report: Api["Report"], bars: Bar[] | null, timeline: Api["Timeline"] | null }} PeriodCounts */
+
+/**
+ * The time at which a read that has just ended may be repeated.
+ * @param {number} start of the read, by `performance.now()`
+ */
+export const restAfter = (start) => start + Math.min(REST_MAX_MS, (performance.now() - start) * REST_FACTOR);
 
 /**
  * Local midnight, some days ago.
@@ -89,8 +95,7 @@ export function watchCounts(context, names) {
     const headline = JSON.stringify([context.actionCount(), causes]);
     if (!last || headline !== last.headline || start >= last.restUntil + (flow === last.flow ? AGE_MAX_MS : 0)) {
       const counts = await read(status, names, periodOf(context.params));
-      const restUntil = start + Math.min(REST_MAX_MS, (performance.now() - start) * REST_FACTOR);
-      last = { counts, flow, headline, restUntil };
+      last = { counts, flow, headline, restUntil: restAfter(start) };
     }
     return last.counts;
   };

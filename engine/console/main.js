@@ -139,6 +139,7 @@ function openView({ access, status }, params) {
     },
     refresh,
     onAction: (listener) => own.listeners.push(listener),
+    onPoll: (listener) => own.regions.push(async (latest) => void listener(latest)),
     actionCount: () => own.actions,
     guard: (hasChanges) => (own.hasChanges = hasChanges),
   };

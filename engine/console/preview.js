@@ -1,8 +1,11 @@
 // A panel that shows a hook beside its list.
 
-import { fill, h } from "./dom.js";
+import { fill, h, patch } from "./dom.js";
 import { hookPreview } from "./pages/hook.js";
 import { button, buttonLink, empty, messageOf, row } from "./widgets.js";
+
+/** @param {HTMLElement} opener */
+const rowTextOf = (opener) => opener.closest("tr")?.textContent ?? "";
 
 export class PreviewPanel {
   #context;
@@ -11,6 +14,8 @@ export class PreviewPanel {
   #panel = h("section", { class: "card preview", "aria-label": "Preview", hidden: true, tabindex: -1 });
   /** @type {HTMLButtonElement | undefined} */
   #opener;
+  /** The text of the opener's row when the hook was read. */
+  #rowText = "";
 
   /** @param {Context} context */
   constructor(context) {
@@ -59,10 +64,13 @@ export class PreviewPanel {
     });
     // The panel follows its hook through a reload of the list, and must not outlast an erased one.
     new MutationObserver(() => {
-      if (!this.#opener || this.#opener.isConnected) return;
-      this.#opener = [...list.querySelectorAll("button")].find(({ value }) => value === this.#opener?.value);
-      if (this.#opener) this.#opener.ariaExpanded = "true";
-      else this.#close();
+      if (!this.#opener) return;
+      if (!this.#opener.isConnected) {
+        this.#opener = [...list.querySelectorAll("button")].find(({ value }) => value === this.#opener?.value);
+      }
+      if (!this.#opener) return this.#close();
+      this.#opener.ariaExpanded = "true";
+      if (rowTextOf(this.#opener) !== this.#rowText) this.#read(this.#opener);
     }).observe(list, { childList: true, subtree: true });
     return element;
   }
@@ -80,8 +88,15 @@ export class PreviewPanel {
     if (getComputedStyle(this.#panel).position === "fixed") this.#panel.focus();
     fill(this.#open, buttonLink("hook", { id }, "Open"));
     fill(this.#content, empty("Loading…"));
+    await this.#read(opener);
+  }
+
+  /** @param {HTMLButtonElement} opener */
+  async #read(opener) {
+    const [id, rowText] = [opener.value, rowTextOf(opener)];
+    this.#rowText = rowText;
     const content = await hookPreview(this.#context, id).catch((error) => empty(messageOf(error)));
-    if (this.#opener?.value === id) fill(this.#content, content);
+    if (this.#opener?.value === id && this.#rowText === rowText) patch(this.#content, content);
   }
 
   #close() {

@@ -29,6 +29,8 @@ interface Context {
   /** Updates the open page after an action: calls the listeners of `onAction`, and polls the status. */
   refresh(): Promise<void>;
   onAction(listener: () => unknown): void;
+  /** Calls a listener after each status poll. The next poll does not wait for it. */
+  onPoll(listener: (status: Status) => unknown): void;
   /** The number of actions so far. Data that a page keeps is outdated when it changes. */
   actionCount(): number;
   /** Asks before the page is left while `hasChanges` is true. */

@@ -34,6 +34,7 @@ const FILES: &[(&str, &str)] = embed![
     "erase.js",
     "field-errors.js",
     "filters.js",
+    "follow.js",
     "format.js",
     "gaps.js",
     "jobs.js",

@@ -69,7 +69,7 @@ export async function deadLetters(context) {
     context.isAdmin && button(`Purge ${scope}`, purgeAll, { class: "bad" }),
   ];
   const help = "Deliveries that a sink rejected, that ran out of attempts or that were cancelled, newest first.";
-  const rows = await list.showAfterActions(context);
+  const rows = await list.showFollowing(context);
   // Counting reads every dead letter, so it is repeated only when they have changed.
   /** @type {{ state?: string, items: Api["DeadLetterCause"][] }} */
   let last = { items: [] };

@@ -1,9 +1,10 @@
 // The history of hooks, with search, live mode, resend and erase.
 
-import { withTenant } from "../actions.js";
+import { receivedBy, withTenant } from "../actions.js";
 import { fill, h, patch } from "../dom.js";
 import { erase } from "../erase.js";
 import { Filters } from "../filters.js";
+import { isWaiting } from "../follow.js";
 import { bytes, fullName, plural, shortKey, words } from "../format.js";
 import { replayMatching } from "../jobs.js";
 import { PAGE_SIZE, PagedList } from "../list.js";
@@ -162,9 +163,9 @@ export async function events(context) {
   ];
   /** @type {PagedList<HookEvent>} */
   const list = new PagedList({
-    load: async (cursor) => {
-      if (!isLive) fill(notes, null);
-      const page = await search(context, filters.values, cursor, isLive ? 0 : SEARCH_MS);
+    load: async (cursor, until) => {
+      if (!isLive && until === undefined) fill(notes, null);
+      const page = await search(context, receivedBy(filters.values, until), cursor, isLive ? 0 : SEARCH_MS);
       patch(notes, [warnings(page), unindexed(params, page)]);
       filters.suggest(
         "event_type",
@@ -194,6 +195,6 @@ export async function events(context) {
     time(status.history.kept_since),
     ", and a sample of refused requests.",
   ];
-  const rows = await (isLive ? list.showLive(context) : list.showAfterActions(context));
+  const rows = await (isLive ? list.showLive(context) : list.showFollowing(context, isWaiting));
   return [heading("Events", since, controls), filters.element, notes, preview.beside(rows)];
 }

@@ -5,6 +5,7 @@ import { ApiError, get, path } from "../api.js";
 import { cancel } from "../cancel.js";
 import { fill, h } from "../dom.js";
 import { Filters } from "../filters.js";
+import { isWaiting } from "../follow.js";
 import { describeFilter, describeRows, duration, fullName, number, words } from "../format.js";
 import { PagedList, slicePage } from "../list.js";
 import { badge, button, buttonLink, code, heading, hookLink, href, notice, row, small, time } from "../widgets.js";
@@ -30,20 +31,22 @@ const ATTEMPT_COLUMNS = [
 ];
 
 /**
- * Pages through a snapshot that is taken when the first page loads, and after an action.
+ * Pages through a snapshot that is taken when the first page loads, at a reload, and after an action.
  * @template T
  * @param {Context} context
  * @param {string} target
  * @param {Query} filter
  * @param {(item: T) => boolean} [keep]
- * @returns {(cursor?: string) => Promise<Paged<T>>}
+ * @returns {(cursor?: string, until?: number) => Promise<Paged<T>>}
  */
 function snapshotOf(context, target, filter, keep = () => true) {
   /** @type {Paged<T> | null} */
   let snapshot = null;
   context.onAction(() => (snapshot = null));
-  return async (cursor) => {
-    if (!cursor || !snapshot) snapshot = /** @type {Paged<T>} */ (await get(target, { ...filter, limit: ITEMS_MAX }));
+  return async (cursor, until) => {
+    if (!cursor || until || !snapshot) {
+      snapshot = /** @type {Paged<T>} */ (await get(target, { ...filter, limit: ITEMS_MAX }));
+    }
     return slicePage(snapshot.items.filter(keep), cursor);
   };
 }
@@ -67,7 +70,7 @@ export async function activity(context) {
 /** @type {Page} */
 export async function waiting(context) {
   const filters = new Filters("waiting", context, ["source", "sink", "tenant"]);
-  /** @type {(cursor?: string) => Promise<Paged<Waiting>>} */
+  /** @type {(cursor?: string, until?: number) => Promise<Paged<Waiting>>} */
   const load = snapshotOf(context, "hooks", { ...filters.values, details: true });
   const list = new PagedList({
     load,
@@ -98,7 +101,7 @@ export async function waiting(context) {
   return [
     heading("Waiting", `The ${ITEMS_MAX} oldest unfinished deliveries.`, bulk),
     filters.element,
-    await list.showAfterActions(context),
+    await list.showFollowing(context),
   ];
 }
 
@@ -178,7 +181,7 @@ export async function search(context) {
       ? "Without a match, it searches the indexed fields and then the bodies."
       : "Your role cannot search the bodies."
   }`;
-  const rows = await list.show();
+  const rows = await list.showFollowing(context, isWaiting);
   return [
     heading("Search", help),
     filters.element,

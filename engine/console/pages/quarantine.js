@@ -69,5 +69,9 @@ export async function quarantine(context) {
     context.isAdmin && button(`Delete ${scope}`, () => remove(context, filter), { class: "bad" }),
   ];
   const help = "Hooks that failed verification. Correct the secret first: a release verifies them again.";
-  return [heading("Quarantine", help, bulk), filters.element, preview.beside(await list.showAfterActions(context))];
+  return [
+    heading("Quarantine", help, bulk),
+    filters.element,
+    preview.beside(await list.showFollowing(context, () => false)),
+  ];
 }

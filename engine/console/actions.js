@@ -12,8 +12,28 @@ const TENANTS_SHOWN = 20;
  * @property {string} object the same number in words, such as `3 hooks`
  * @property {Child} details the selection and the consequences
  * @property {boolean} [isPartial] whether more hooks may match
- * @property {string} [whenNone] replaces the dialog if nothing matches
+ * @property {Child} [whenNone] replaces the dialog if nothing matches
+ * @property {FleetResponse[]} [responses] those that have the count
  */
+
+/** @typedef {{ scope?: Api["Scope"] }} FleetResponse A response that can lack nodes of a fleet. */
+
+/**
+ * The nodes that are missing from any of these responses, separated by commas.
+ * @param {FleetResponse[]} responses
+ */
+function missingNodes(responses) {
+  return [...new Set(responses.flatMap(({ scope }) => scope?.unanswered.map(({ node }) => node) ?? []))].join(", ");
+}
+
+/**
+ * Says that a count lacks nodes, if it does.
+ * @param {FleetResponse[]} [responses]
+ */
+export function uncounted(responses = []) {
+  const nodes = missingNodes(responses);
+  return nodes && `The count is unknown for ${nodes}, which did not answer.`;
+}
 
 /**
  * Adds to a filter the tenant that the user acts for, or else the only tenant that has its source and sink.
@@ -78,13 +98,20 @@ export async function pin({ get }, filter, isOfDeadLetters = false) {
 export async function confirmCount(context, verb, style, count) {
   const { node } = context.scope;
   /** @type {(count: Count, warning?: Child) => Promise<boolean> | false} */
-  const ask = ({ object, details, isPartial }, warning) => {
-    const content = [warning, details, node && h("p", {}, `This covers only the node ${node}.`)];
+  const ask = ({ object, details, isPartial, responses }, warning) => {
+    const gap = uncounted(responses);
+    const content = [
+      warning,
+      details,
+      gap && notice("warn", gap),
+      node && h("p", {}, `This covers only the node ${node}.`),
+    ];
     return context.isOpen() && confirmAction(verb, `${isPartial ? "at least " : ""}${object}`, content, style);
   };
   const first = await count();
   if (!first.total && !first.isPartial) {
-    toast(first.whenNone ?? "Nothing matches.", "info");
+    const gap = uncounted(first.responses);
+    toast([first.whenNone ?? "Nothing matches.", gap && ` ${gap}`], gap ? "warn" : "info");
     await context.refresh();
     return false;
   }
@@ -123,7 +150,7 @@ export async function postAll({ send }, route, selections, options) {
 /**
  * @typedef {object} Result What an action has done.
  * @property {string} text
- * @property {{ scope?: Api["Scope"] }[]} [responses] those of a fleet can lack nodes
+ * @property {FleetResponse[]} [responses]
  * @property {string | false} [shortfall] what it has not done
  */
 
@@ -135,8 +162,8 @@ export async function postAll({ send }, route, selections, options) {
 export async function act(context, work) {
   try {
     const { text, responses = [], shortfall } = await work();
-    const nodes = new Set(responses.flatMap(({ scope }) => scope?.unanswered.map(({ node }) => node) ?? []));
-    const uncovered = nodes.size > 0 && `This does not cover ${[...nodes].join(", ")}. Repeat it later.`;
+    const nodes = missingNodes(responses);
+    const uncovered = nodes && `This does not cover ${nodes}. Repeat it later.`;
     toast([text, shortfall, uncovered].filter(Boolean).join(" "), shortfall || uncovered ? "warn" : "good");
   } finally {
     await context.refresh();

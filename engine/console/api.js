@@ -43,6 +43,12 @@ export const scope = {
 /** An error response, or status 0 for no response. */
 export class ApiError extends Error {
   /**
+   * The nodes of a fleet that the response covers and lacks.
+   * @type {Api["Scope"] | undefined}
+   */
+  scope;
+
+  /**
    * @param {number} status
    * @param {string} message
    * @param {string} [code]
@@ -126,7 +132,7 @@ export async function send(method, target, body, own) {
   const text = isInvalid
     ? `Invalid ${message ?? `${key}: ${reason}`}`
     : `The request failed with ${response.status} (${detail}).`;
-  throw new ApiError(response.status, MESSAGES[error] ?? text, error, key);
+  throw Object.assign(new ApiError(response.status, MESSAGES[error] ?? text, error, key), { scope: result.scope });
 }
 
 /**

@@ -1,6 +1,6 @@
 // Turns waiting deliveries into dead letters.
 
-import { act, confirmCount, postAll } from "./actions.js";
+import { act, confirmCount, postAll, uncounted } from "./actions.js";
 import { ApiError, client } from "./api.js";
 import { h } from "./dom.js";
 import { deliveries, sum } from "./format.js";
@@ -12,17 +12,21 @@ const EFFECT =
 /** @type {(context: Pick<Context, "send">, selections: object[], options?: object) => Promise<Api["Cancellation"][]>} */
 const request = (context, selections, options) => postAll(context, "hooks/cancel", selections, options);
 
+/** @typedef {{ waiting: number, gap: string }} Backlog `gap` names the nodes that `waiting` lacks, if there are any. */
+
 /**
  * The deliveries that wait for a source or a sink, on all nodes.
  * @param {Context} context
  * @param {Names} names
+ * @returns {Promise<Backlog>}
  */
 export async function countWaiting({ scope }, names) {
   try {
-    return sum(await request(client({ ...scope, node: "" }), [names], { dry_run: true }), "matched");
+    const responses = await request(client({ ...scope, node: "" }), [names], { dry_run: true });
+    return { waiting: sum(responses, "matched"), gap: uncounted(responses) };
   } catch (error) {
     // The store knows no sink of a source that has none.
-    if (error instanceof ApiError && error.status === 404) return 0;
+    if (error instanceof ApiError && error.status === 404) return { waiting: 0, gap: uncounted([error]) };
     throw error;
   }
 }
@@ -36,9 +40,10 @@ export async function countWaiting({ scope }, names) {
 export async function cancel(context, selections, description) {
   // The dialog's other button is "Cancel".
   const isConfirmed = await confirmCount(context, "Stop", "bad", async () => {
-    const total = sum(await request(context, selections, { dry_run: true }), "matched");
+    const responses = await request(context, selections, { dry_run: true });
+    const total = sum(responses, "matched");
     const details = h("p", {}, `${description} ${EFFECT}`);
-    return { total, object: deliveries(total), details, whenNone: "No waiting delivery matches." };
+    return { total, object: deliveries(total), details, responses, whenNone: "No waiting delivery matches." };
   });
   if (!isConfirmed) return;
   await act(context, async () => {

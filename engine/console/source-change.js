@@ -39,11 +39,16 @@ function newValue({ key, from, to }, sinks) {
 
 /**
  * Says what happens to the deliveries of a sink or a source that is removed.
- * @param {number} waiting
+ * @param {import("./cancel.js").Backlog} backlog
  * @param {string} subject
  */
-const backlogOf = (waiting, subject) =>
-  `${subject} has ${deliveries(waiting)} waiting. Deliveries that wait when it is removed become dead letters.`;
+function backlogOf({ waiting, gap }, subject) {
+  const count = `${subject} has ${deliveries(waiting)} waiting${gap ? ` on the nodes that answered. ${gap}` : "."}`;
+  return `${count} Deliveries that wait when it is removed become dead letters.`;
+}
+
+/** @param {import("./cancel.js").Backlog} backlog */
+const mayHaveHooks = ({ waiting, gap }) => waiting > 0 || !!gap;
 
 /**
  * Shows the differences and their consequences, and saves after confirmation. Returns whether the work is done.
@@ -73,10 +78,10 @@ export async function saveSource(context, names, settings, old, pauses) {
   const kept = settings.sinks.map(nameOfSink);
   const backlogs = [];
   for (const { sink } of old?.sinks.filter(({ sink }) => !kept.includes(sink)) ?? []) {
-    const waiting = await countWaiting(context, { ...names, sink });
-    backlogs.push(notice(waiting ? "warn" : "info", backlogOf(waiting, `The sink ${sink}`)));
+    const backlog = await countWaiting(context, { ...names, sink });
+    backlogs.push(notice(mayHaveHooks(backlog) ? "warn" : "info", backlogOf(backlog, `The sink ${sink}`)));
   }
-  // The plan counts the backlogs of one node, and does not know that the form resumes a sink.
+  // The plan advises commands for a removed sink, and does not know that the form resumes a sink.
   const replaced = [backlogs.length > 0 && "sinks", ...pauses.map(({ sink }) => `sinks[${kept.indexOf(sink)}].paused`)];
   const warnings = plan.warnings.filter(({ key }) => !replaced.includes(key));
   const review = [
@@ -115,9 +120,9 @@ export async function deleteSource(context, names) {
     await navigate("sources", {});
     toast(`Deleted the ${object}.`);
   };
-  const waiting = await countWaiting(context, names);
+  const counted = await countWaiting(context, names);
   try {
-    await attempt(waiting > 0 && backlogOf(waiting, "The source"));
+    await attempt(mayHaveHooks(counted) && backlogOf(counted, "The source"));
   } catch (error) {
     if (!(error instanceof ApiError && error.code === "source_has_deliveries")) throw error;
     const backlog = backlogOf(await countWaiting(context, names), "It");

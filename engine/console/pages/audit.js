@@ -19,13 +19,14 @@ function detailOf({ detail }) {
 }
 
 /** @param {AuditEntry} entry */
-function effectOf({ action, changed_keys, affected }) {
+function effectOf({ action, changed_keys, affected, uncounted_nodes }) {
   const changes = changed_keys && (changed_keys.length ? `Changed: ${changed_keys.join(", ")}` : "No setting changed");
   if (typeof affected !== "number") return changes;
   const nouns = { "dlq.purge": "dead letter", "quarantine.purge": "hook" };
   const noun = Reflect.get(nouns, action);
   const count = noun ? `Deleted: ${plural(affected, noun)}` : `Turned into dead letters: ${deliveries(affected)}`;
-  return [changes, count].filter(Boolean).join(". ");
+  const gap = uncounted_nodes?.length && `Not counted on ${uncounted_nodes.join(", ")}, which did not answer`;
+  return [changes, count, gap].filter(Boolean).join(". ");
 }
 
 /** @type {Page} */
@@ -43,5 +44,6 @@ export async function audit({ status }) {
     ],
     whenEmpty: "No admin actions are recorded.",
   });
-  return [heading("Audit log", `Admin actions on ${status.instance}, newest first.`), await list.show()];
+  const nodes = status.scope ? "all nodes" : status.instance;
+  return [heading("Audit log", `Admin actions on ${nodes}, newest first.`), await list.show()];
 }

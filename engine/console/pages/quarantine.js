@@ -20,14 +20,16 @@ async function remove(context, entered, items) {
   const [filter, ids] = [await withTenant(context, entered), items?.map(({ id }) => id)];
   const selection = items ? filter : await pin(context, filter);
   const isConfirmed = await confirmCount(context, "Delete", "bad", async () => {
-    const { matched, skipped, complete } = await dryRun(context, "quarantine", { ...selection, ids });
+    const response = await dryRun(context, "quarantine", { ...selection, ids });
+    const { matched, skipped, complete } = response;
     const valid = matched ? ` ${plural(matched, "hook")} would pass verification now.` : "";
     const details = h(
       "p",
       {},
       `${items ? describeRows(items) : describeFilter(filter)}${valid} This cannot be undone.`,
     );
-    return { total: matched + skipped, object: plural(matched + skipped, "hook"), isPartial: !complete, details };
+    const total = matched + skipped;
+    return { total, object: plural(total, "hook"), isPartial: !complete, details, responses: [response] };
   });
   if (!isConfirmed) return;
   await act(context, async () => {

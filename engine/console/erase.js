@@ -29,7 +29,8 @@ const COLUMNS = [
 export async function erase(context, items, remainder = false) {
   const groups = Map.groupBy(
     items,
-    ({ tenant, source, state }) => `${tenant ?? "-"}/${source ?? "-"}, ${words(state)}`,
+    ({ tenant, source, state, mismatch }) =>
+      `${tenant ?? "-"}/${source ?? "-"}, ${mismatch ? "mismatch" : words(state)}`,
   );
   const counts = [...groups].map(([label, { length }]) => `${label}: ${plural(length, "hook")}`).sort();
   const details = [

@@ -48,7 +48,11 @@ const PLACEHOLDERS = {
   status: "404, 5xx",
 };
 /** @type {Record<string, string[]>} */
-const FIXED_SUGGESTIONS = { since: AGES, until: AGES, status: ["4xx", "5xx", "timeout", "connect", "tls"] };
+const FIXED_SUGGESTIONS = {
+  since: AGES,
+  until: AGES,
+  status: ["4xx", "5xx", "timeout", "connect", "tls", "mismatch", "cancelled"],
+};
 
 /** @param {string} name */
 const isTime = (name) => name.endsWith("since") || name.endsWith("until");

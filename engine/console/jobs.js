@@ -4,6 +4,7 @@ import { confirmCount, pin, selectionsOf, withTenant } from "./actions.js";
 import { path } from "./api.js";
 import { h } from "./dom.js";
 import { describeFilter, describeRows, number, plural, sum, words } from "./format.js";
+import { MISMATCH, MismatchChoice, mismatches } from "./mismatches.js";
 import { field, link, messageOf, toast } from "./widgets.js";
 
 /** The pause between two polls of a job starts at the first time, and doubles up to the second. */
@@ -44,10 +45,15 @@ export const KINDS = {
   },
 };
 
+const OF_MISMATCHES = {
+  verb: "Deliver",
+  effect: "Each is sent as an event of its own, with a dedupe key that differs from the first hook's.",
+};
+
 /** @param {number} ms */
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** @param {string} kind */
+/** @type {(kind: string) => { skip_decisions?: true }} */
 const withoutDecisions = (kind) => (kind === "quarantine" ? {} : { skip_decisions: true });
 
 /** @param {number} decisions */
@@ -56,6 +62,20 @@ const leftOut = (decisions) =>
 
 /** @param {Replay} job */
 const isRunning = ({ state }) => state === "running";
+
+/**
+ * Says how many hooks the jobs of one action have not queued because they are mismatches.
+ * @param {string} kind
+ * @param {Replay[]} jobs
+ */
+function mismatchNote(kind, jobs) {
+  // One job leaves out the mismatches that the user has added with another.
+  const added = jobs.filter(({ filter }) => filter.status === MISMATCH);
+  const count = sum(jobs, "mismatches") - sum(added, "moved");
+  if (count <= 0) return false;
+  if (kind !== "quarantine") return `Left out ${mismatches(count)}.`;
+  return count === 1 ? "1 is kept as a mismatch." : `${number(count)} are kept as mismatches.`;
+}
 
 /**
  * The progress or the result of the jobs of one action.
@@ -69,8 +89,9 @@ function describe(kind, jobs, notes) {
   const queued = `Queued ${plural(moved, KINDS[kind].noun)} for delivery`;
   const stopped = jobs.find(({ state }) => state === "paused" || state === "cancelled");
   const isUnfinished = jobs.some(isRunning);
-  const isIdle = !isUnfinished && !stopped && moved + duplicates + skipped === 0;
+  const isIdle = !isUnfinished && !stopped && moved + duplicates + skipped + sum(jobs, "mismatches") === 0;
   const warnings = [
+    mismatchNote(kind, jobs),
     skipped > 0 && `${number(skipped)} skipped: ${KINDS[kind].whySkipped}.`,
     stopped && `The job is ${stopped.state}${stopped.reason ? ` (${words(stopped.reason)})` : ""}.`,
     ...jobs.map(({ error }) => error && `The job retries a step that has failed: ${error}.`),
@@ -140,17 +161,65 @@ async function start(context, kind, selections, notes = []) {
 export const dryRun = ({ send }, kind, selection) => send("POST", "replays", { kind, ...selection, dry_run: true });
 
 /**
- * Replays or releases the selected rows without asking.
+ * @param {Context} context
+ * @param {string} kind
+ * @param {object[]} selections
+ */
+async function dryRuns(context, kind, selections) {
+  const counts = [];
+  for (const selection of selections) counts.push(await dryRun(context, kind, selection));
+  return counts;
+}
+
+/** @param {Api["DryRun"][]} counts */
+const orderWarnings = (counts) => [...new Set(counts.map((count) => count.order_warning))];
+
+/**
+ * Counts what a replay would send, and asks for confirmation.
+ * @param {Context} context
+ * @param {string} kind
+ * @param {MismatchChoice} choice
+ * @param {string} description of the selections
+ * @param {Child} [control] is added to the dialog
+ */
+function confirmReplay(context, kind, choice, description, control) {
+  const { verb, noun, effect, whySkipped } = choice.isOfMismatches ? { ...KINDS[kind], ...OF_MISMATCHES } : KINDS[kind];
+  return confirmCount(context, verb, "primary", async () => {
+    const count = await choice.count((selections) => dryRuns(context, kind, selections), "deliver");
+    const { responses, matched, total, omission } = count;
+    const skipped = sum(responses, "skipped");
+    const omitted = [
+      skipped > 0 && `${choice.name(skipped, noun)} would be skipped: ${whySkipped}.`,
+      leftOut(sum(responses, "decisions")),
+    ].filter(Boolean);
+    const paragraphs = [[description, effect, ...omitted].join(" "), ...orderWarnings(responses)];
+    return {
+      total,
+      responses,
+      object: choice.name(matched, noun),
+      isPartial: responses.some(({ complete }) => !complete),
+      details: [paragraphs.map((text) => text && h("p", {}, text)), count.details, control],
+      whenNone: omitted.length || omission ? [["Nothing can be sent.", ...omitted, ""].join(" "), omission] : undefined,
+    };
+  });
+}
+
+/**
+ * Replays or releases the selected rows. Asks only if there is a mismatch among them.
  * @param {Context} context
  * @param {string} kind
  * @param {HookSummary[]} items
  */
 export async function replaySelected(context, kind, items) {
-  const selections = selectionsOf(items).map((selection) => ({ ...selection, ...withoutDecisions(kind) }));
-  const counts = [];
-  for (const selection of selections) if (selection.skip_decisions) counts.push(await dryRun(context, kind, selection));
-  const orderWarnings = new Set(counts.map((count) => count.order_warning));
-  await start(context, kind, selections, [leftOut(sum(counts, "decisions")), ...orderWarnings]);
+  /** @param {HookSummary[]} rows */
+  const select = (rows) => selectionsOf(rows).map((selection) => ({ ...selection, ...withoutDecisions(kind) }));
+  const choice = MismatchChoice.ofRows(items, select);
+  if (items.some(({ mismatch }) => mismatch)) {
+    if (await confirmReplay(context, kind, choice, describeRows(items))) await start(context, kind, choice.selections);
+    return;
+  }
+  const counts = kind === "quarantine" ? [] : await dryRuns(context, kind, choice.selections);
+  await start(context, kind, choice.selections, [leftOut(sum(counts, "decisions")), ...orderWarnings(counts)]);
 }
 
 /**
@@ -163,32 +232,18 @@ export async function replaySelected(context, kind, items) {
  */
 export async function replayMatching(context, kind, entered, items) {
   const filter = items ? entered : await withTenant(context, entered);
-  const hooks = items ? { ...filter, ids: items.map(({ id }) => id) } : await pin(context, filter, kind === "dlq");
-  const selection = { ...hooks, ...withoutDecisions(kind) };
-  const { verb, noun, effect, whySkipped } = KINDS[kind];
-  const choice = field("Only to this sink", { name: "destination", placeholder: "All matching sinks" });
+  const common = { ...filter, ...withoutDecisions(kind) };
+  const choice = items
+    ? MismatchChoice.ofRows(items, (rows) => [{ ...common, ids: rows.map(({ id }) => id) }])
+    : MismatchChoice.ofFilter(await pin(context, common, kind === "dlq"), ["dlq", "events"].includes(kind));
+  const description = items
+    ? `${describeRows(items)}${filter.sink ? ` Only sink ${filter.sink} receives them.` : ""}`
+    : describeFilter(filter);
+  const destination = field("Only to this sink", { name: "destination", placeholder: "All matching sinks" });
   const canChoose = !filter.sink && ["events", "archive"].includes(kind);
-  const isConfirmed = await confirmCount(context, verb, "primary", async () => {
-    const { matched, skipped, complete, decisions, order_warning } = await dryRun(context, kind, selection);
-    const omitted = [skipped > 0 && `${plural(skipped, noun)} would be skipped: ${whySkipped}.`, leftOut(decisions)];
-    const sentences = [
-      items ? describeRows(items) : describeFilter(filter),
-      effect,
-      filter.sink && items && `Only sink ${filter.sink} receives them.`,
-      ...omitted,
-    ];
-    const paragraphs = [sentences.filter(Boolean).join(" "), order_warning];
-    return {
-      total: matched,
-      object: plural(matched, noun),
-      isPartial: !complete,
-      details: [paragraphs.map((text) => text && h("p", {}, text)), canChoose && choice],
-      whenNone: omitted.some(Boolean) ? `Nothing can be sent. ${omitted.filter(Boolean).join(" ")}` : undefined,
-    };
-  });
-  if (!isConfirmed) return;
-  const sink = choice.querySelector("input")?.value.trim();
+  if (!(await confirmReplay(context, kind, choice, description, canChoose && destination))) return;
+  const sink = destination.querySelector("input")?.value.trim();
   // The count may differ for that sink, so it is confirmed again.
   if (sink) return replayMatching(context, kind, { ...filter, sink }, items);
-  await start(context, kind, [selection]);
+  await start(context, kind, choice.selections);
 }

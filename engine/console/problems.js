@@ -3,6 +3,7 @@
 import { queryString, send } from "./api.js";
 import { h } from "./dom.js";
 import { fullName, localTime, plural, words } from "./format.js";
+import { MISMATCH } from "./mismatches.js";
 import { changeSink, fleetSinks } from "./pages/sinks.js";
 import { button, buttonLink, card, empty, markdown, row, small, toast } from "./widgets.js";
 
@@ -61,6 +62,11 @@ function controlOf(context, status, problem) {
       await context.refresh();
     };
     return button(`Reload ${node ?? "the file"}`, reload);
+  }
+  // The same code reports mismatches that an earlier release has discarded.
+  const isKept = (/** @type {Sink} */ own) => own.tenant === tenant && own.source === source && own.mismatches;
+  if (problem.code === "dedupe_mismatch" && status.sinks.some(isKept)) {
+    return buttonLink("dead-letters", { ...names, status: MISMATCH }, "Review");
   }
   const [, page, label, filter] = PAGES.find(([codes]) => codes.test(problem.code)) ?? [];
   if (page === undefined || !label || (page === "fleet" && status.tenants)) return null;
@@ -129,7 +135,8 @@ function subjectOf({ subject }) {
 function messagesOf(status, reports) {
   const [first] = reports;
   const dead = first.code === "dead_letters" && fleetSinks(status).find((sink) => fullName(sink) === subjectOf(first));
-  if (dead && dead.type) return [`${plural(dead.dead ?? 0, "dead letter")}.`];
+  // Mismatches have a problem of their own.
+  if (dead && dead.type) return [`${plural((dead.dead ?? 0) - (dead.mismatches ?? 0), "dead letter")}.`];
   return [...Map.groupBy(reports, ({ message }) => message)].map(([message, same]) => {
     if (!first.node || first.scope === "fleet") return message;
     return `${message} On ${same.length === status.nodes?.length && !status.scope?.unanswered.length ? "each node" : nodesOf(same)}.`;

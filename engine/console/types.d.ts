@@ -54,6 +54,8 @@ interface HookSummary extends Names {
   id: string;
   received_at?: number | null;
   dedupe_key?: string | null;
+  /** True if an action on many hooks must not include this one unasked. */
+  mismatch?: boolean | null;
 }
 
 /** `drills/console/run lint` generates this file from `engine/admin/src/openapi.json`. */
@@ -75,7 +77,7 @@ type Replay = Api["Replay"] & {
 };
 type Sample = Api["TrafficSample"];
 /** Only the status counts dead letters and rejections. */
-type Sink = Api["SinkStatus"] | (Api["Sink"] & { dead?: undefined; rejecting?: undefined });
+type Sink = Api["SinkStatus"] | (Api["Sink"] & { dead?: undefined; mismatches?: undefined; rejecting?: undefined });
 type Source = Api["SourceSummary"];
 type Status = Api["Status"];
 type Waiting = Api["WaitingDelivery"];

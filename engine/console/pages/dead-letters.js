@@ -6,11 +6,15 @@ import { Filters } from "../filters.js";
 import { describeFilter, describeRows, fullName, number, words } from "../format.js";
 import { replayMatching, replaySelected } from "../jobs.js";
 import { PagedList, pagesOf } from "../list.js";
+import { MISMATCH, MISMATCH_HELP, MismatchChoice } from "../mismatches.js";
 import { PreviewPanel } from "../preview.js";
 import { purge } from "../purge.js";
 import { button, card, code, heading, hookLink, link, small, time } from "../widgets.js";
 
 const CAUSES_SHOWN = 10;
+
+/** @param {DeadLetter[]} items */
+const withMismatches = (items) => items.map((item) => ({ ...item, mismatch: item.reason === MISMATCH }));
 
 /**
  * The largest groups of dead letters with the same sink and cause, each with a replay.
@@ -22,9 +26,10 @@ function causes(context, items) {
   const lines = largest.map(({ tenant, source, sink, status, count, group }) => {
     const selection = { tenant, source, sink, status };
     const text = `${fullName(selection)}: ${/^\d+$/.test(status) ? `HTTP ${status}` : words(status)}`;
-    const options = { value: group, "aria-label": `Replay ${text}` };
+    const verb = status === MISMATCH ? "Deliver" : "Replay";
+    const options = { value: group, "aria-label": `${verb} ${text}` };
     const replay =
-      context.canAct && sink && button("Replay…", () => replayMatching(context, "dlq", selection), options);
+      context.canAct && sink && button(`${verb}…`, () => replayMatching(context, "dlq", selection), options);
     return h("div", { class: "row spread" }, link("dead-letters", selection, `${text} (${number(count)})`), replay);
   });
   const more = items.length > CAUSES_SHOWN && small(`The largest ${CAUSES_SHOWN} of ${number(items.length)} groups`);
@@ -35,13 +40,19 @@ function causes(context, items) {
 export async function deadLetters(context) {
   const filters = new Filters("dead-letters", context, ["source", "sink", "tenant", "status", "since", "until"]);
   const filter = filters.values;
+  const isOfMismatches = filter.status === MISMATCH;
+  const [send, remove] = isOfMismatches ? ["Deliver", "Discard"] : ["Replay", "Purge"];
   /** @type {import("../list.js").Action<DeadLetter>[]} */
   const actions = [
-    { label: "Replay selected", style: "primary", run: (items) => replaySelected(context, "dlq", items) },
     {
-      label: "Purge selected…",
+      label: isOfMismatches ? "Deliver selected…" : "Replay selected",
+      style: "primary",
+      run: (items) => replaySelected(context, "dlq", withMismatches(items)),
+    },
+    {
+      label: `${remove} selected…`,
       style: "bad",
-      run: (items) => purge(context, selectionsOf(items), describeRows(items)),
+      run: (items) => purge(context, MismatchChoice.ofRows(withMismatches(items), selectionsOf), describeRows(items)),
     },
   ];
   const preview = new PreviewPanel(context);
@@ -61,14 +72,16 @@ export async function deadLetters(context) {
   });
   const purgeAll = async () => {
     const selection = await withTenant(context, filter);
-    await purge(context, [await pin(context, selection, true)], describeFilter(selection));
+    await purge(context, MismatchChoice.ofFilter(await pin(context, selection, true)), describeFilter(selection));
   };
   const scope = filters.isSet ? "all matching…" : "all…";
   const bulk = context.canAct && [
-    button(`Replay ${scope}`, () => replayMatching(context, "dlq", filter)),
-    context.isAdmin && button(`Purge ${scope}`, purgeAll, { class: "bad" }),
+    button(`${send} ${scope}`, () => replayMatching(context, "dlq", filter)),
+    context.isAdmin && button(`${remove} ${scope}`, purgeAll, { class: "bad" }),
   ];
-  const help = "Deliveries that a sink rejected, that ran out of attempts or that were cancelled, newest first.";
+  const help = isOfMismatches
+    ? `${MISMATCH_HELP} Open one to compare it with the first hook.`
+    : "Deliveries that a sink rejected, that ran out of attempts or that were cancelled, and mismatches, newest first.";
   const rows = await list.showFollowing(context);
   // Counting reads every dead letter, so it is repeated only when they have changed.
   /** @type {{ state?: string, items: Api["DeadLetterCause"][] }} */
@@ -84,5 +97,10 @@ export async function deadLetters(context) {
     }
     return causes(context, last.items);
   });
-  return [heading("Dead letters", help, bulk), filters.element, summary, preview.beside(rows)];
+  return [
+    heading(isOfMismatches ? "Mismatches" : "Dead letters", help, bulk),
+    filters.element,
+    summary,
+    preview.beside(rows),
+  ];
 }

@@ -39,7 +39,7 @@ function resultOf({ deliveries, reason, client }) {
 /** @type {Column<HookEvent>[]} */
 const COLUMNS = [
   ["Event", eventLink],
-  ["State", (event) => badge(event.state)],
+  ["State", (event) => [badge(event.state), event.mismatch && small("mismatch")]],
   ["Source", fullName],
   ["Result", resultOf],
   ["Size", (event) => h("span", { class: "nowrap" }, bytes(event.size))],

@@ -1,12 +1,16 @@
 // One hook: its timeline, its request, and what each sink answered and would receive now.
 
+import { selectionsOf } from "../actions.js";
 import { client, get, path, scope } from "../api.js";
 import { bodyView, fromBase64 } from "../body.js";
 import { cancel } from "../cancel.js";
-import { h } from "../dom.js";
+import { h, patch } from "../dom.js";
 import { erase } from "../erase.js";
-import { bytes, duration, fullName, number, words } from "../format.js";
+import { bytes, describeRows, duration, fullName, number, words } from "../format.js";
 import { replayMatching, replaySelected } from "../jobs.js";
+import { mismatchCard } from "../mismatch-card.js";
+import { MISMATCH, MISMATCH_HELP, MismatchChoice } from "../mismatches.js";
+import { purge } from "../purge.js";
 import {
   badge,
   button,
@@ -43,6 +47,9 @@ const RELEASES = {
   duplicate: "Released as a duplicate: the event was already accepted, so this copy is not delivered",
   split: "Released, and split into its events",
 };
+const MISMATCH_ADVICE =
+  "Deliver it if it is a different event, and discard it otherwise. To avoid further ones, " +
+  "correct the source's dedupe key, or set dedupe.on_mismatch to ignore if they are retries.";
 const UNKNOWN_END =
   "The history has no record of how this hook ended. It can lose its last second in a crash, and it keeps only recent " +
   "hooks. The counts of the overview do not depend on it.";
@@ -60,6 +67,27 @@ const DELIVERY_COLUMNS = [
   ["Attempts", (item) => number(item.requests ?? item.attempts)],
   ["Last result", (item) => (item.last_status ? `HTTP ${item.last_status}` : words(item.last_failure))],
 ];
+
+/**
+ * Whether a hook is kept as a mismatch, so that an operator has yet to deliver or discard it.
+ * @param {HookHistory} story
+ */
+const isUndecided = ({ deliveries }) => deliveries.some(({ died_at, reason }) => died_at && reason === MISMATCH);
+
+/**
+ * The buttons for the dead letters of a hook.
+ * @param {Context} context
+ * @param {HookHistory} story
+ */
+function deadLetterActions(context, story) {
+  const mismatch = isUndecided(story);
+  const rows = [{ ...story, mismatch }];
+  const remove = () => purge(context, MismatchChoice.ofRows(rows, selectionsOf), describeRows(rows));
+  return [
+    button(mismatch ? "Deliver…" : "Replay", () => replaySelected(context, "dlq", rows), { class: "primary" }),
+    context.isAdmin && button(mismatch ? "Discard…" : "Purge…", remove, { class: "bad" }),
+  ];
+}
 
 /** @type {Page} */
 export async function hook(context) {
@@ -83,6 +111,7 @@ export async function hook(context) {
   }
   const hasBody = typeof story.body_base64 === "string";
   const request = whyNoContent(story, context) ?? (await content(story));
+  const comparison = (story.mismatch_of || isUndecided(story)) && (await mismatchCard(context, story));
   let followUntil = 0;
   context.onAction(() => (followUntil = performance.now() + FOLLOW_MS));
   const resend = () => {
@@ -94,7 +123,8 @@ export async function hook(context) {
   const eraseHook = async () => (await erase(context, [story])) && navigate("hook", { id: story.id, erased: true });
   /** @type {(label: string, action: () => unknown) => Child} */
   const primary = (label, action) => button(label, action, { class: "primary" });
-  const state = await context.live(async () => {
+  const details = h("div", { class: "live" });
+  const top = await context.live(async () => {
     // A finished hook is not polled, because each lookup would read the archive.
     if (UNFINISHED.includes(story.state) || performance.now() < followUntil) {
       // Without `body`, the response for a finished hook does not describe the request.
@@ -103,7 +133,7 @@ export async function hook(context) {
     }
     const waiting = story.deliveries.filter(({ waits_for }) => waits_for).map(({ sink }) => sink);
     const actions = [
-      story.state === "dead" && primary("Replay", () => replaySelected(context, "dlq", [story])),
+      (story.state === "dead" || isUndecided(story)) && deadLetterActions(context, story),
       story.state === "quarantined" && primary("Release", () => replaySelected(context, "quarantine", [story])),
       hasBody && context.status.has_archive && !UNFINISHED.includes(story.state) && primary("Resend…", resend),
       waiting.length > 0 &&
@@ -112,9 +142,13 @@ export async function hook(context) {
         ),
       context.isAdmin && story.state !== "erased" && button("Erase…", eraseHook, { class: "bad" }),
     ];
-    return [heading(story.event_type ?? "Hook", code(story.id), context.canAct && actions), summary(context, story)];
+    patch(details, summary(context, story));
+    return [
+      heading(story.event_type ?? "Hook", code(story.id), context.canAct && actions),
+      isUndecided(story) && notice("warn", "This hook is kept as a mismatch.", MISMATCH_ADVICE),
+    ];
   });
-  return [state, request];
+  return [top, comparison, details, request];
 }
 
 /**
@@ -134,6 +168,7 @@ export async function hookPreview(context, id) {
   const part = (title, open, ...children) => h("details", { open }, h("summary", {}, title), children);
   return [
     errors,
+    isUndecided(story) && notice("warn", "Open this mismatch to compare it with the first hook.", MISMATCH_HELP),
     facts({
       State: badge(story.state),
       Type: story.event_type,
@@ -230,11 +265,12 @@ function timeline({ state, received_at, events, deliveries, refusal_reason, quar
     return step(result === "delivered" ? "good" : "bad", at, `${text}: ${answer.join(", ")}`, code(response || error));
   };
   const steps = events.map((event) => ({ at: event.at, item: attempt(event) }));
-  for (const { sink, died_at, due_at, waits_for } of deliveries) {
+  for (const { sink, died_at, due_at, waits_for, reason } of deliveries) {
     const last = Math.max(...events.filter((event) => event.sink === sink).map((event) => event.at));
     // `died_at` is rounded to seconds.
     const at = Math.max(died_at ?? 0, last);
-    if (died_at) steps.push({ at, item: step("bad", at, `Dead letter for ${sink}`) });
+    const end = reason === MISMATCH ? "Kept as a mismatch" : "Dead letter";
+    if (died_at) steps.push({ at, item: step("bad", at, `${end} for ${sink}`) });
     if (waits_for) steps.push({ at: Infinity, item: step("info", due_at, `${sink} waits for ${words(waits_for)}`) });
   }
   return h(

@@ -5,6 +5,7 @@ import { h } from "../dom.js";
 import { fullName, number, parseTime, plural, splitNames, words } from "../format.js";
 import { INCOMPLETE, KINDS, replayMatching } from "../jobs.js";
 import { PagedList, pagesOf } from "../list.js";
+import { mismatches } from "../mismatches.js";
 import { badge, button, card, code, field, form, heading, row, select, small, time } from "../widgets.js";
 
 /** @param {Context} context */
@@ -72,7 +73,11 @@ export async function replays(context) {
       ["State", (job) => [badge(job.state), small(job.error ?? (job.reason && words(job.reason)))]],
       [
         "Queued",
-        (job) => [number(job.moved), job.duplicates > 0 && small(`and ${plural(job.duplicates, "duplicate")}`)],
+        (job) => [
+          number(job.moved),
+          job.duplicates > 0 && small(`and ${plural(job.duplicates, "duplicate")}`),
+          job.mismatches > 0 && small(`without ${mismatches(job.mismatches)}`),
+        ],
       ],
       ["Skipped", (job) => [number(job.skipped), job.incomplete && small(INCOMPLETE)]],
       ["Started", (job) => time(job.started_at)],

@@ -41,6 +41,7 @@ export function fleetSinks({ sinks: all, now }) {
       only: alike.length < parts.length ? alike.map(({ node }) => String(node)) : undefined,
       waiting: sum((part) => part.waiting),
       dead: sum((part) => part.dead),
+      mismatches: sum((part) => part.mismatches),
       pace: limited && {
         ...limited,
         per_second: sum(({ pace }) => pace?.per_second),

@@ -50,6 +50,7 @@ const FILES: &[(&str, &str)] = embed![
     "session.js",
     "sink-editor.js",
     "sink-form.js",
+    "sink-preview.js",
     "source-change.js",
     "test-event.js",
     "trial.js",

@@ -11,6 +11,7 @@ import { replayMatching, replaySelected } from "../jobs.js";
 import { mismatchCard } from "../mismatch-card.js";
 import { MISMATCH, MISMATCH_HELP, MismatchChoice } from "../mismatches.js";
 import { purge } from "../purge.js";
+import { headersOf, payloadOf, waitingNote } from "../sink-preview.js";
 import {
   badge,
   button,
@@ -299,7 +300,7 @@ function whyNoContent({ state, body_base64 }, { canAct }) {
 }
 
 /** @param {HookHistory} story */
-async function content({ id, state, headers = [], body_base64, content_type }) {
+async function content({ id, state, deliveries, headers = [], body_base64, content_type }) {
   const body = fromBase64(body_base64 ?? "");
   const save = button("Download", () => {
     // With this type a browser never renders the body.
@@ -310,15 +311,18 @@ async function content({ id, state, headers = [], body_base64, content_type }) {
   const { text, note } = await bodyView(body, content_type);
   const sinks =
     state !== "quarantined" &&
-    (await previews(id).catch((error) => h("p", { class: "padded muted" }, messageOf(error))));
+    (await previews(id, deliveries).catch((error) => h("p", { class: "padded muted" }, messageOf(error))));
   return [
     h("div", { class: "grid" }, card("Body", text, row(note, save)), card("Headers", pairs(headers))),
     sinks && card("What each sink would receive now", sinks),
   ];
 }
 
-/** @param {string} id */
-async function previews(id) {
+/**
+ * @param {string} id
+ * @param {Delivery[]} deliveries
+ */
+async function previews(id, deliveries) {
   /** @type {Api["Preview"]} */
   const { sinks } = await get(path("hooks", id, "preview"));
   /** @param {Api["SinkPreview"]} sink */
@@ -326,15 +330,14 @@ async function previews(id) {
     const title = [sink.sink, " ", badge(sink.transform_error ? "failed" : sink.matches ? "matches" : "skipped")];
     const errors = [sink.filter_error, sink.transform_error, sink.key_error].filter(Boolean).join(" ");
     if (sink.body_base64 === null) {
-      return h("div", { class: "padded" }, title, small(errors || `The sink's ${sink.skipped_by} excludes this hook.`));
+      const cause = errors || `The sink's ${sink.skipped_by} excludes this hook.`;
+      return h("div", { class: "padded" }, title, small(cause), small(waitingNote(sink, deliveries)));
     }
-    const { text, note } = await bodyView(fromBase64(sink.body_base64), sink.content_type);
-    const head = pairs(sink.key ? [["key", sink.key], ...sink.headers] : sink.headers);
     return h(
       "details",
       {},
       h("summary", { class: "padded" }, title, small(errors)),
-      h("div", { class: "grid" }, h("div", {}, h("div", { class: "padded" }, code(sink.request), note), text), head),
+      h("div", { class: "grid" }, h("div", { class: "padded payload" }, await payloadOf(sink)), pairs(headersOf(sink))),
     );
   };
   return sinks.length > 0 && Promise.all(sinks.map(view));

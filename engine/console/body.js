@@ -60,7 +60,8 @@ function toText(data, charset, isCut) {
 }
 
 /**
- * One line for each field of a form. A part that is not text stays escaped.
+ * One line for each field of a form, without added spaces, so that a search finds a copied line. A part that is not
+ * text stays escaped.
  * @param {string} form
  * @param {Maybe<string>} charset
  */
@@ -75,7 +76,7 @@ function formFields(form, charset) {
   };
   const lines = form.split("&").map((field) => {
     const [name, ...value] = field.split("=");
-    return field && `${unescape(name)} = ${indentJson(unescape(value.join("=")))}`;
+    return field && `${unescape(name)}=${indentJson(unescape(value.join("=")))}`;
   });
   return lines.filter(Boolean).join("\n");
 }

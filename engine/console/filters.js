@@ -1,7 +1,7 @@
 // The filters of a list, which are kept in the page's address.
 
 import { fill, h } from "./dom.js";
-import { closest, localTime, parseTime, splitNames, words } from "./format.js";
+import { closest, filterName, localTime, parseTime, splitNames, words } from "./format.js";
 import { button, form, input, link, navigate, notice, select } from "./widgets.js";
 
 const AGES = ["15m", "1h", "1d", "7d"];
@@ -76,13 +76,15 @@ export class Filters {
    */
   constructor(page, { params: entered, status }, names, kept = {}, rare = []) {
     const params = splitNames(entered, status.sinks);
+    // The rows of that page are attempts, and its period refers to them.
+    const nameOf = page === "activity" ? words : filterName;
     const given = names.filter((name) => params[name]);
     /** @type {Child[]} */
     const problems = [];
     for (const name of given) {
       this.values[name] = isTime(name) ? parseTime(params[name], status.now, name.endsWith("until")) : params[name];
     }
-    const fields = names.map((name) => this.#field(name, params[name]));
+    const fields = names.map((name) => this.#field(name, nameOf(name), params[name]));
     for (const name of /** @type {const} */ (["tenant", "source", "sink"])) {
       const known = status.sinks.map((sink) => sink[name]);
       this.suggest(name, known);
@@ -110,7 +112,7 @@ export class Filters {
     });
     if (hidden.length) element.append(more);
     if (given.length) element.append(link(page, kept, "Clear"));
-    const summary = h("summary", {}, given.length ? `Filters: ${given.map(words).join(", ")}` : "Filters");
+    const summary = h("summary", {}, given.length ? `Filters: ${given.map(nameOf).join(", ")}` : "Filters");
     const open = !matchMedia("(width < 800px)").matches;
     this.element = [h("details", { class: "filters", open }, summary, element), problems];
     this.isSet = given.length > 0;
@@ -135,10 +137,11 @@ export class Filters {
 
   /**
    * @param {string} name
+   * @param {string} text of the label
    * @param {string} [value]
    */
-  #field(name, value) {
-    const label = name[0].toUpperCase() + words(name).slice(1);
+  #field(name, text, value) {
+    const label = text[0].toUpperCase() + text.slice(1);
     if (name in CHOICES) {
       /** @type {[string, string][]} */
       const options = CHOICES[name].map((choice) => [choice, choice]);

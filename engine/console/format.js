@@ -180,12 +180,18 @@ export const byName = (a, b) => fullName(a).localeCompare(fullName(b)) || (a.nod
 export const shortKey = (key) => key && (key.length > 40 ? `${key.slice(0, 39)}…` : key);
 
 /**
+ * The name of a filter of hooks in words. `since` and `until` refer to the arrival of a hook, not to its delivery.
+ * @param {string} name
+ */
+export const filterName = (name) => (name === "since" || name === "until" ? `received ${name}` : words(name));
+
+/**
  * A filter as a sentence.
  * @param {Query} filter
  */
 export function describeFilter(filter) {
   const parts = Object.entries(filter).map(
-    ([key, value]) => `${words(key)} ${typeof value === "number" ? localTime(value) : value}`,
+    ([key, value]) => `${filterName(key)} ${typeof value === "number" ? localTime(value) : value}`,
   );
   const text = parts.length ? `Filter: ${parts.join(", ")}.` : "No filter is set.";
   return filter.tenant ? text : `${text} This covers all tenants.`;

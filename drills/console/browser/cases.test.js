@@ -267,7 +267,7 @@ const steps = {
     await see("Erased 2 hooks.", toast.locator(".good"));
     await seeRows(0);
     await visit(`hook?id=${form}`);
-    await see("name = André", card("Body"));
+    await see("name=André", card("Body"));
   },
 
   async "a body is shown in its character set, and a period includes its last second"() {

@@ -287,14 +287,27 @@ function timeline({ state, received_at, events, deliveries, refusal_reason, quar
 }
 
 /**
+ * Says why the node no longer has the request of a hook.
+ * @param {HookHistory} story
+ */
+function whyGone({ state, quarantine_reason, release, events }) {
+  if (state === "expired") return "The hook has expired in quarantine.";
+  const isDeleted = events.some(({ result, sink }) => result === "purged" && !sink);
+  if (isDeleted || (state === "purged" && quarantine_reason && !release))
+    return "The hook was deleted from quarantine.";
+  return `After ${state === "delivered" ? "delivery" : "a hook has left the queue"}, only the archive keeps them.`;
+}
+
+/**
  * @param {HookHistory} story
  * @param {Context} context
  */
-function whyNoContent({ state, body_base64 }, { canAct }) {
+function whyNoContent(story, { canAct }) {
+  const { state, body_base64 } = story;
   if (state in WITHOUT_CONTENT) return notice("info", WITHOUT_CONTENT[state]);
   if (!canAct) return notice("info", "Headers and bodies require admin.token or the role operator.");
   if (typeof body_base64 !== "string") {
-    return notice("info", "The headers and body are not available.", "After delivery, only the archive keeps them.");
+    return notice("info", "The headers and body are not available.", whyGone(story));
   }
   return null;
 }

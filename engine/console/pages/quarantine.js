@@ -8,7 +8,7 @@ import { bytes, describeFilter, describeRows, fullName, plural, sum } from "../f
 import { dryRun, replayMatching, replaySelected } from "../jobs.js";
 import { PagedList, pagesOf } from "../list.js";
 import { PreviewPanel } from "../preview.js";
-import { button, code, heading, hookLink, time } from "../widgets.js";
+import { button, code, heading, hookLink, small, time } from "../widgets.js";
 
 /**
  * Counts the matches of a filter, or the given hooks, and deletes them after confirmation.
@@ -55,7 +55,7 @@ export async function quarantine(context) {
   const list = new PagedList({
     load: pagesOf("quarantine", filter),
     columns: [
-      ["Hook", hookLink],
+      ["Hook", (item) => [hookLink(item), small(item.event_type)]],
       ["Source", fullName],
       ["Reason", (item) => code(item.reason)],
       ["Size", (item) => bytes(item.size)],

@@ -2,7 +2,7 @@
 
 import { path, send } from "../api.js";
 import { h } from "../dom.js";
-import { fullName, number, parseTime, plural, splitNames, words } from "../format.js";
+import { filterName, fullName, number, parseTime, plural, splitNames, words } from "../format.js";
 import { INCOMPLETE, KINDS, replayMatching } from "../jobs.js";
 import { PagedList, pagesOf } from "../list.js";
 import { mismatches } from "../mismatches.js";
@@ -54,7 +54,7 @@ function scopeOf(job) {
   return [
     ids?.length ? plural(ids.length, "selected hook") : fullName(job) || "All sources",
     ["since", "until", "delivered_since", "delivered_until"].map((key) =>
-      small(!!job.filter[key] && [`${key.replace("_", " ")} `, time(Number(job.filter[key]))]),
+      small(!!job.filter[key] && [`${filterName(key)} `, time(Number(job.filter[key]))]),
     ),
     small([event_type, state, status && `status ${status}`, reason].filter(Boolean).join(", ")),
     small(code(where)),

@@ -104,12 +104,12 @@ export async function sources(context) {
       [
         "Source",
         ({ tenant, source, managed }) => [
-          link("source", { tenant, source }, fullName({ tenant, source })),
+          h("span", { class: "long" }, link("source", { tenant, source }, fullName({ tenant, source }))),
           small(managed ? "managed" : "in the configuration file"),
         ],
       ],
-      ["Path", (item) => code(pathOf(item))],
-      ["Sinks", (item) => item.sinks.join(", ")],
+      ["Path", (item) => h("span", { class: "long" }, code(pathOf(item)))],
+      ["Sinks", (item) => h("span", { class: "long" }, item.sinks.join(", "))],
       ...counts,
       ["Recent refusals", (item) => refusalsOf(traffic, item)],
     ],

@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 import { REDACTED } from "./format.js";
 
 /**
- * Shows an error beside a field. The first such field gets the focus.
+ * Shows an error beside a field until that is changed. The first such field gets the focus.
  * @param {HTMLElement} control
  * @param {string} text
  */
@@ -16,6 +16,11 @@ export function markInvalid(control, text) {
   }
   if (!control.closest("form")?.querySelector("[aria-invalid]")) control.focus();
   control.ariaInvalid = "true";
+  const clear = () => {
+    error.remove();
+    control.ariaInvalid = null;
+  };
+  control.addEventListener("input", clear, { once: true });
 }
 
 /**

@@ -37,6 +37,8 @@ import {
 const POLL_MS = 2000;
 const LINK = "#link=";
 const THEME_KEY = "ankusa.theme";
+const DRAFT_KEPT =
+  "Your unsaved changes are kept in this tab. To return to them, enter a token here, or open a sign-in link in this tab.";
 const SESSION_ENDED =
   "The node no longer accepts this sign-in. A session from a link ends after 12 hours, when the node restarts, " +
   "and when its credential changes. Sign in again to return to this page.";
@@ -90,9 +92,17 @@ let isSigningIn = false;
 let polls = 0;
 /** What the open page has registered. Each navigation replaces it. */
 let view = newView();
+/**
+ * A page with unsaved changes that a sign-in has interrupted. It can have secrets, so it is kept only in memory.
+ * @type {{ view: typeof view, nodes: Node[] } | undefined}
+ */
+let draft;
 
-function newView() {
+/** @param {string} [owner] who has opened the page, and for which tenant */
+function newView(owner) {
   return {
+    owner,
+    address: location.hash,
     /** @type {((status: Status) => Promise<void>)[]} */
     regions: [],
     /** @type {(() => unknown)[]} */
@@ -102,6 +112,14 @@ function newView() {
     hasChanges: () => false,
   };
 }
+
+/** Keeps the open page if it has unsaved changes. Call it before the page is replaced without asking. */
+function keepDraft() {
+  if (view.hasChanges()) draft = { view, nodes: [...main.childNodes] };
+}
+
+/** @param {Access} access */
+const ownerOf = ({ actor, role }) => JSON.stringify([actor, role, scope.tenant]);
 
 function currentRoute() {
   const [path, ...rest] = location.hash.slice(2).split("?");
@@ -116,7 +134,7 @@ function currentRoute() {
  * @returns {Context}
  */
 function openView({ access, status }, params) {
-  const own = (view = newView());
+  const own = (view = newView(ownerOf(access)));
   const canAct = access.access === "admin" && status.store !== null;
   const fixed = { node: scope.node, tenant: scope.tenant };
   return {
@@ -152,6 +170,8 @@ async function showPage() {
   const { route, params } = currentRoute();
   if (scope.hasTenants) history.replaceState(null, "", href(route.path, params));
   const context = openView(session, params);
+  const kept = draft?.view.owner === view.owner && draft?.view.address === view.address ? draft : undefined;
+  draft = undefined;
   document.title = `${route.title} · ${status.instance} · ankusa`;
   document.querySelector("dialog")?.close();
   fill(byId("toast"), null);
@@ -159,8 +179,13 @@ async function showPage() {
   showMissing("GET status", status.scope?.unanswered ?? []);
   showMenu(status);
   byId("nav").querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
-  main.ariaBusy = "true";
   main.focus({ preventScroll: true });
+  if (kept) {
+    view = kept.view;
+    main.ariaBusy = null;
+    return fill(main, kept.nodes);
+  }
+  main.ariaBusy = "true";
   const content = await Promise.resolve(context)
     .then(route.page)
     .catch((error) => [
@@ -255,6 +280,7 @@ function showTenants(access) {
 
 /** Loads everything again, for another scope or user. */
 function restart() {
+  keepDraft();
   // The page must not keep the previous data, even if the node does not answer.
   [session, view, isSigningIn] = [undefined, newView(), false];
   document.querySelector("dialog")?.close();
@@ -264,10 +290,15 @@ function restart() {
 
 /** Asks before unsaved changes are dropped. */
 async function mayLeave() {
-  if (view.hasChanges() && !(await confirmAction("Discard", "the changes", "They have not been saved.", "bad")))
-    return false;
-  view.hasChanges = () => false;
+  const hasChanges = view.hasChanges() || draft;
+  if (hasChanges && !(await confirmAction("Discard", "the changes", "They have not been saved.", "bad"))) return false;
+  dropChanges();
   return true;
+}
+
+function dropChanges() {
+  view.hasChanges = () => false;
+  draft = undefined;
 }
 
 async function changeNode() {
@@ -292,11 +323,11 @@ function changeTenant() {
 /** @param {HashChangeEvent} event */
 async function changeAddress({ oldURL }) {
   const [target, previous] = [location.hash, new URL(oldURL || location.href).hash];
-  if (view.hasChanges()) {
+  if (target.startsWith(LINK)) {
+    await openLink(previous);
+  } else if (view.hasChanges() || draft) {
     history.replaceState(null, "", previous);
     if (await mayLeave()) navigateTo(target);
-  } else if (target.startsWith(LINK)) {
-    await openLink(previous);
   } else {
     await showPage();
   }
@@ -320,6 +351,7 @@ async function leave() {
  * @param {string | false} [reason]
  */
 function showSignIn(reason) {
+  keepDraft();
   setToken(null);
   [session, view, isSigningIn] = [undefined, newView(), true];
   polls += 1;
@@ -335,8 +367,9 @@ function showSignIn(reason) {
     setToken(token);
     await restart();
   });
+  const notes = [reason && notice("warn", reason), draft && notice("info", DRAFT_KEPT)];
   const help = ["Run ", h("code", {}, "ankusa console"), " for a sign-in link, or enter a token."];
-  fill(main, h("div", { class: "card sign-in" }, heading("Sign in", help), reason && notice("warn", reason), signIn));
+  fill(main, h("div", { class: "card sign-in" }, heading("Sign in", help), notes, signIn));
   main.ariaBusy = null;
   input.control?.focus();
 }
@@ -380,6 +413,7 @@ async function poll() {
     showMenu(status);
     showNode(stateOf(status));
     byId("search").hidden = !status.store;
+    if (isChanged) keepDraft();
     await (isFirst ? showPage() : Promise.all(view.regions.map((update) => update(status))));
     if (isChanged) toast(`Your access has changed. Your role is ${access.role}.`, "info");
     fill(byId("connection"), null);
@@ -441,9 +475,15 @@ nodeChoice.addEventListener("change", changeNode);
 tenantChoice.addEventListener("change", changeTenant);
 scope.onMerged = showMissing;
 addEventListener("hashchange", changeAddress);
-addEventListener("beforeunload", (event) => view.hasChanges() && event.preventDefault());
+addEventListener("beforeunload", (event) => (view.hasChanges() || draft) && event.preventDefault());
 bindShortcuts();
 bindTheme();
 if (location.hash.startsWith(LINK)) await openLink("");
-shareToken({ onToken: restart, onSignOut: () => showSignIn("You have signed out in another tab.") });
+shareToken({
+  onToken: restart,
+  onSignOut() {
+    dropChanges();
+    showSignIn("You have signed out in another tab.");
+  },
+});
 keepPolling();

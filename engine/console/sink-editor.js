@@ -71,6 +71,16 @@ export class SinkEditor {
     return this.#state?.sink === sink && this.#state.paused !== paused ? [{ sink, paused }] : [];
   }
 
+  /**
+   * Enters the pause or resume that an earlier form has asked for.
+   * @param {import("./source-change.js").PauseChange[]} changes
+   */
+  enterPause(changes) {
+    const change = changes.find(({ sink }) => sink === this.#state?.sink);
+    const control = this.element.querySelector("[name=paused]");
+    if (change && control instanceof HTMLSelectElement) control.value = String(change.paused);
+  }
+
   /** The fields that must be entered again, because the node keeps a hidden value under the name of its sink. */
   lostFields() {
     const isRenamed = this.#state && this.#state.sink !== nameOfSink(this.#readFields());

@@ -62,7 +62,7 @@ export async function saveSource(context, names, settings, old, pauses) {
   const [route, query] = [routeOf(names), queryString({ keep_secrets: !!old, revision: old?.revision })];
   /** @type {Api["SourcePlan"]} */
   const plan = await context.send("POST", `${route}/plan${query}`, settings);
-  if (!old && plan.revision) throw new Error("A source with this name exists.");
+  if (!old && plan.revision) throw new ApiError(409, "A source with this name exists.", "source_exists");
   // A pause that was set with a button overrides the setting, so the review shows the state of the sink.
   const states = pauses.map(({ sink, paused }) => ({ key: `sinks.${sink}.paused`, from: !paused, to: paused }));
   const changes = [...plan.changes.filter(({ key }) => !states.some((state) => state.key === key)), ...states];

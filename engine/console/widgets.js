@@ -239,17 +239,25 @@ export function toast(text, tone = "good") {
 }
 
 /**
- * Runs the action of a control unless it is already running, and shows its error.
+ * The message of the last error of each control.
+ * @type {WeakMap<HTMLElement, Element>}
+ */
+const errors = new WeakMap();
+
+/**
+ * Runs the action of a control unless it is already running, and shows its error until the next try.
  * @param {HTMLElement} control
  * @param {() => unknown} action
  */
 async function run(control, action) {
   if (control.ariaBusy) return;
   control.ariaBusy = "true";
+  errors.get(control)?.remove();
   try {
     await action();
   } catch (error) {
     toast(messageOf(error), "bad");
+    errors.set(control, byId("toast").children[0]);
   } finally {
     control.ariaBusy = null;
   }

@@ -52,6 +52,7 @@ const FILES: &[(&str, &str)] = embed![
     "sink-form.js",
     "sink-preview.js",
     "source-change.js",
+    "source-merge.js",
     "test-event.js",
     "trial.js",
     "widgets.js",

@@ -6,7 +6,8 @@ import { markInvalid, showBesideField } from "../field-errors.js";
 import { fullName, words } from "../format.js";
 import { SecretRows } from "../secrets.js";
 import { SinkEditor } from "../sink-editor.js";
-import { saveSource } from "../source-change.js";
+import { nameOfSink, saveSource } from "../source-change.js";
+import { mergeSettings } from "../source-merge.js";
 import { trySink } from "../trial.js";
 import {
   button,
@@ -22,10 +23,13 @@ import {
   row,
   select,
   small,
+  toast,
 } from "../widgets.js";
 
 /** The controls of the form that are not settings. */
 const NOT_SAVED = ["sample", "new_type"];
+/** The errors of a save that mean that somebody else has changed or deleted the source. */
+const CONFLICTS = ["revision_changed", "concurrent_change", "unknown_source"];
 
 /**
  * Removes a text from the settings and returns it. A value of another type stays, and is edited as JSON.
@@ -169,22 +173,66 @@ function fileSourceTrial({ tenant, source, settings, sinks: states }, keys) {
   return [heading(`Try a transform on ${fullName({ tenant, source })}`, help), card("Sinks", editors)];
 }
 
+/** @typedef {{ settings: Settings, pauses: import("../source-change.js").PauseChange[] }} Draft */
+
+/** @param {Api["Source"] | null} old */
+const titleOf = (old) => (old ? `Edit ${fullName(old)}` : "New source");
+
 /** @type {Page} */
 export async function editSource(context) {
-  const { params, isAdmin, status, scope } = context;
+  const { params, isAdmin } = context;
   /** @type {Api["Providers"]} */
   const providers = await get("providers");
   /** @type {Api["Source"] | null} */
   const old = params.source ? await get(path("tenants", params.tenant, "sources", params.source)) : null;
   if (isAdmin && old && !old.managed) return fileSourceTrial(old, providers.sink_keys);
-  const title = old ? `Edit ${fullName(old)}` : "New source";
   const obstacle =
     (!isAdmin && "Changes require admin.token or the role admin.") ||
     (!providers.writable && "Set source_store.type to persistent to create and change sources here.");
-  if (obstacle) return [heading(title, null), notice("info", obstacle)];
+  if (obstacle) return [heading(titleOf(old), null), notice("info", obstacle)];
+  const page = h("div", { class: "live" });
+  /** @type {(old: Api["Source"] | null, draft?: Draft) => void} */
+  const show = (old, draft) => fill(page, sourceForm(context, providers, { old, draft, show }));
+  show(old);
+  return page;
+}
 
+/**
+ * Reads the source again after a save has failed because of another change, and applies the typed changes to it.
+ * @param {Context} context
+ * @param {Api["Source"]} old
+ * @param {Settings} typed
+ */
+async function rebase({ get }, old, typed) {
+  /** @type {Api["Source"] | null} */
+  const current = await get(path("tenants", old.tenant, "sources", old.source)).catch((error) => {
+    if (error instanceof ApiError && error.code === "unknown_source") return null;
+    throw error;
+  });
+  if (!current?.definition) {
+    const text = "The source was deleted elsewhere, so nothing was saved. To create it again, enter its hidden values.";
+    return { current: null, settings: typed, text };
+  }
+  const { settings, conflicts } = mergeSettings({ opened: old.definition ?? {}, typed, current: current.definition });
+  const sentences = [
+    "The source was changed elsewhere, so nothing was saved. The form now has that change and yours. Review it again.",
+    conflicts.length > 0 && `Both have changed ${conflicts.join(", ")}, where the form keeps your value.`,
+  ];
+  return { current, settings, text: sentences.filter(Boolean).join(" ") };
+}
+
+/**
+ * @param {Context} context
+ * @param {Api["Providers"]} providers
+ * @param {object} options
+ * @param {Api["Source"] | null} options.old the stored source, which a save replaces
+ * @param {Draft} [options.draft] what the fields have instead of its settings
+ * @param {(old: Api["Source"] | null, draft: Draft) => void} options.show replaces this form
+ */
+function sourceForm(context, providers, { old, draft, show }) {
+  const { params, status, scope } = context;
   /** @type {Settings} */
-  const { sinks, ...settings } = old?.definition ?? {};
+  const { sinks, ...settings } = draft?.settings ?? old?.definition ?? {};
   const fixed = { required: true, readonly: Boolean(old) };
   const tenant = input({ name: "tenant", value: scope.tenant || (params.tenant ?? "default"), ...fixed });
   tenant.readOnly ||= !!scope.tenant;
@@ -219,10 +267,16 @@ export async function editSource(context) {
   /** @type {(sink: Settings, state?: Api["Sink"]) => HTMLElement} */
   const addSink = (sink, state) => {
     const editor = new SinkEditor(providers.sink_keys, sink, removeSink, status.history && trial, state);
+    editor.enterPause(draft?.pauses ?? []);
     editors.add(editor);
     return list.appendChild(editor.element);
   };
-  (Array.isArray(sinks) ? sinks : [{ type: "http", name: "app" }]).forEach((sink, at) => addSink(sink, old?.sinks[at]));
+  for (const sink of Array.isArray(sinks) ? sinks : [{ type: "http", name: "app" }]) {
+    addSink(
+      sink,
+      old?.sinks.find((state) => state.sink === nameOfSink(sink)),
+    );
+  }
 
   const fields = [
     card(
@@ -258,15 +312,23 @@ export async function editSource(context) {
       saved = contents();
       navigate("source", names());
     } catch (error) {
-      if (!(error instanceof ApiError && showBesideField(element, error))) throw error;
+      if (!(error instanceof ApiError)) throw error;
+      if (error.code === "source_exists") return markInvalid(name, error.message);
+      if (old && CONFLICTS.includes(String(error.code))) {
+        const { current, settings, text } = await rebase(context, old, all);
+        show(current, { settings, pauses });
+        toast(text, "warn");
+      } else if (!showBesideField(element, error)) {
+        throw error;
+      }
     }
   });
   const contents = () => JSON.stringify([...new FormData(element)].filter(([key]) => !NOT_SAVED.includes(key)));
-  let saved = contents();
+  let saved = draft ? null : contents();
   context.guard(() => contents() !== saved);
   element.className = "editor";
   const help = old
     ? "A hidden value that you do not change keeps its stored secret."
     : "It accepts hooks as soon as it is created.";
-  return [heading(title, help, link(old ? "source" : "sources", old ? names() : {}, "Cancel")), element];
+  return [heading(titleOf(old), help, link(old ? "source" : "sources", old ? names() : {}, "Cancel")), element];
 }

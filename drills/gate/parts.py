@@ -17,8 +17,11 @@ INTAKE = "intake/|engine/config/src/(connection|areas/(broker_sinks|intake)|sink
 SINKS = "net/|engine/config/src/areas/(sink_auth|sinks|delivery)|engine/delivery/src/|engine/tests/node/(consumers|sink_auth)/"
 QUEUES = "engine/config/src/(connection|areas/(broker_sinks|sink_auth|sinks))|engine/(config/src/sink_types|delivery/src/sinks)/|engine/tests/node/broker_sinks/|drills/servers/queues/"
 ADMIN = "engine/admin/|engine/api/src/|engine/console/|drills/console/"
+# The tests of a sink type also enter a sink in the console's form.
+SINK_FORM = "engine/console/(sink-|secrets|source-change|pages/edit-source)|drills/console/(run|browser/(sink-form|steps))"
 OPERATOR = f"{STORE}|engine/(api|events|fleet|fleet-dedupe|health|jobs|problems|quarantine)/|drills/faults/src/fleet/"
 
+BROWSER = "chromium node npm"
 FLEET = "minio valkey-server haproxy"
 DISKS = "sudo e2fsprogs xfsprogs mount"
 CONTAINERS = "dpkg-dev debootstrap systemd-container"
@@ -116,8 +119,9 @@ SERVERS = Lane([
     Part("bucket policy", SECOND, "some_tests python3 -B drills/manual/bucket_policy.py --verbose",
          needs="minio", paths=f"{STORE}|docs/operate/dual-mode|drills/manual/bucket_policy"),
     Part("tests on Valkey", SECOND, tests=ignored("with_valkey"),
-         needs="valkey-server", paths=f"{QUEUES}|engine/fleet-dedupe/|engine/.*/(dedupe|claims)/|engine/cores/src/ingest/pipeline/|engine/host-loss/src/lost_periods|engine/(operations|admin)/src/duplicates|.*with_valkey"),
-    Part("tests on NATS", SECOND, tests=ignored("with_nats"), needs="nats-server nats-py", paths=f"{INTAKE}|.*with_nats|drills/servers/fleet"),
+         needs=f"valkey-server {BROWSER}", paths=f"{QUEUES}|{SINK_FORM}|engine/fleet-dedupe/|engine/.*/(dedupe|claims)/|engine/cores/src/ingest/pipeline/|engine/host-loss/src/lost_periods|engine/(operations|admin)/src/duplicates|.*with_valkey"),
+    Part("tests on NATS", SECOND, tests=ignored("with_nats"),
+         needs=f"nats-server nats-py {BROWSER}", paths=f"{INTAKE}|{SINK_FORM}|.*with_nats|drills/servers/fleet"),
     Part("tests on Azurite", SECOND,
          "installing drills/servers/azurite/install && run_tests && drill host-loss --intake bucket --azurite --rate 100 --hooks 150",
          ignored("with_azurite"),
@@ -152,24 +156,24 @@ SERVERS = Lane([
     Part("tests on an OAuth2 server", SECOND, "installing drills/servers/oauth2/install && run_tests", ignored("with_oauth2"),
          needs="node npm", paths=f"{SINKS}|engine/cores/src/ingest/verify/|engine/tests/node/providers/jwt|drills/servers/oauth2/"),
     Part("tests on PostgreSQL", SECOND, "with_postgres run_tests", ignored("with_postgres"),
-         needs="postgres", paths=f"{QUEUES}|docs/(guides/queues|examples/inbox)"),
+         needs=f"postgres {BROWSER}", paths=f"{QUEUES}|{SINK_FORM}|docs/(guides/queues|examples/inbox)"),
     Part("provider libraries", SECOND, "provider_tests",
          needs="python3-venv faketime", paths=f"{SINKS}|engine/(delivery/src/signing/|config/src/providers|cli/src/listen)|docs/examples/listen|engine/tests/provider_libraries/"),
     Part("HTTP sink conformance", SECOND, tests=ignored("with_http_consumer"), paths=QUEUES),
     Part("tests on RabbitMQ", SECOND, "installing drills/servers/queues/install clients && run_tests",
-         ignored("with_rabbitmq"), needs="rabbitmq-server python3-venv node npm", paths=QUEUES),
+         ignored("with_rabbitmq"), needs=f"rabbitmq-server python3-venv {BROWSER}", paths=f"{QUEUES}|{SINK_FORM}"),
     Part("tests with AWS clients", SECOND, "installing drills/servers/queues/install clients elasticmq && run_tests",
-         ignored("with_aws_clients"), needs="python3-venv node npm java mvn", paths=f"{QUEUES}|engine/(admin/src/pull|delivery)/|.*with_aws_clients"),
+         ignored("with_aws_clients"), needs=f"python3-venv java mvn {BROWSER}", paths=f"{QUEUES}|{SINK_FORM}|engine/(admin/src/pull|delivery)/|.*with_aws_clients"),
     Part("tests on a Pub/Sub fake", SECOND, "installing drills/servers/queues/install clients pubsub && vet drills/servers/queues/pubsub && run_tests",
-         ignored("with_pubsub"), needs="go python3-venv node npm", paths="engine/.*(pubsub|google)|drills/servers/queues/"),
+         ignored("with_pubsub"), needs=f"go python3-venv {BROWSER}", paths=f"{SINK_FORM}|engine/.*(pubsub|google)|drills/servers/queues/"),
     Part("alert rules", SECOND, "drills/packages/alerts", needs="promtool", paths="docs/ops/|drills/packages/alerts", needs_build=False),
     Part("chart", SECOND, "drills/packages/chart.py",
          needs="helm kube-apiserver", paths="engine/packaging/chart/|drills/packages/chart|docs/examples/kubernetes|docs/operate/install"),
-    Part("console", SECOND, f"drills/console/run test {BINARY}", needs="chromium node npm", paths=ADMIN),
+    Part("console", SECOND, f"drills/console/run test {BINARY}", needs=BROWSER, paths=ADMIN),
     Part("manual on Kafka", SECOND, "some_tests python3 -B drills/manual/on_kafka.py --verbose",
          needs="kafka nginx", paths=f"{INTAKE}|README|docs/examples/lose|drills/(README|kafka|manual/on_kafka)|bench/src/(sizing|pipeline/kafka)/"),
     Part("tests on Kafka", SECOND, "ANKUSA_KAFKA=$PWD/drills/kafka RUST_TEST_THREADS=1 run_tests", ignored("with_kafka"),
-         needs="kafka kafka-python", paths=f"{INTAKE}|drills/kafka|engine/(cli/src/init/topic|delivery/src/sinks/broker)|.*with_kafka"),
+         needs=f"kafka kafka-python {BROWSER}", paths=f"{INTAKE}|{SINK_FORM}|drills/kafka|engine/(cli/src/init/topic|delivery/src/sinks/broker)|.*with_kafka"),
 ])
 
 OPERATOR_DRILLS = Lane([

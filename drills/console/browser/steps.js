@@ -46,6 +46,24 @@ export function toolsFor(page) {
     await press("Sign in");
   }
 
+  /**
+   * Adds a sink to the source form.
+   * @param {string} type
+   * @param {Record<string, string>} [values] by the name of their field
+   */
+  async function addSink(type, values) {
+    await main.locator("[name=new_type]").selectOption(type);
+    await press("Add sink");
+    if (!values) return;
+    const sink = main.locator("fieldset").last();
+    await sink.locator("details").evaluateAll((all) => all.forEach((own) => own.setAttribute("open", "")));
+    for (const [name, value] of Object.entries(values)) {
+      const control = sink.locator(`[name="${name}"]`);
+      const isChoice = await control.evaluate((own) => own instanceof HTMLSelectElement);
+      await (isChoice ? control.selectOption(value) : control.fill(value));
+    }
+  }
+
   /** Fails if anything scrolls sideways, or if the time labels of a chart touch. */
   async function assertFits() {
     const overflowing = await page
@@ -62,7 +80,7 @@ export function toolsFor(page) {
     }
   }
 
-  return { signIn, assertFits, main, rows, card, see, seeRows, idle, press, open };
+  return { signIn, addSink, assertFits, main, rows, card, see, seeRows, idle, press, open };
 }
 
 /**

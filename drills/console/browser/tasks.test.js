@@ -19,7 +19,7 @@ for (const node of [one, two]) {
 const session = await startBrowser(one.admin);
 const { page, screenshot } = session;
 await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
-const { main, rows, card, see, seeRows, idle, press, open, signIn, assertFits } = toolsFor(page);
+const { main, rows, card, see, seeRows, idle, press, open, signIn, addSink, assertFits } = toolsFor(page);
 const signInLink = one.signInLink();
 const dialog = page.locator("dialog");
 const lastSink = main.locator("fieldset").last();
@@ -34,12 +34,6 @@ async function copied(name) {
   await press(`Copy the ${name}`);
   await see(`Copied the ${name}.`, page.locator("#toast"));
   return page.evaluate(() => navigator.clipboard.readText());
-}
-
-/** @param {string} type */
-async function addSink(type) {
-  await main.locator("[name=new_type]").selectOption(type);
-  await press("Add sink");
 }
 
 const steps = {
@@ -329,14 +323,7 @@ const steps = {
     };
     assert.deepEqual(await main.locator("[name=new_type] option").allTextContents(), [...Object.keys(sinks), "pull"]);
     await lastSink.getByRole("button", { name: "Remove sink" }).press("Enter");
-    for (const [type, values] of Object.entries(sinks)) {
-      await addSink(type);
-      await lastSink.locator("details").evaluateAll((all) => all.forEach((own) => own.setAttribute("open", "")));
-      for (const [name, value] of Object.entries({ ...values, paused: "true" })) {
-        const control = lastSink.locator(`[name="${name}"]`);
-        await (value === "true" || name === "auth.type" ? control.selectOption(value) : control.fill(value));
-      }
-    }
+    for (const [type, values] of Object.entries(sinks)) await addSink(type, { ...values, paused: "true" });
     await press("Review…");
     await press("Save");
     await see("Revision 2");

@@ -1,6 +1,7 @@
 //! Sinks for brokers, queues and databases. Third-party clients read what the node published.
 
 mod conformance;
+mod console_form;
 pub(crate) mod consumer;
 mod leases;
 pub(crate) mod pull;
@@ -23,6 +24,7 @@ use base64::prelude::*;
 use serde_json::{Value, json};
 
 use self::conformance::Subject;
+use self::console_form::Form;
 use self::servers::*;
 use crate::commands::expect;
 use crate::harness::stdout_of as output;

@@ -28,6 +28,31 @@ fn conforms_on_moto_with_signature_checks() {
         read: &|| list(client("sqs_read", json!([address, login, queue]))),
     });
     assert_eq!(message["headers"]["ankusa_key"], "A-0");
+    console_form::check(Form {
+        kind: "sqs",
+        brokers: "",
+        fields: json!({
+            "queue_url": queue,
+            "endpoint": format!("http://{address}"),
+            "region": "us-east-1",
+            "access_key_id": login[0],
+            "secret_access_key": login[1],
+        }),
+        read: &|| list(client("sqs_read", json!([address, login, queue]))),
+    });
+}
+
+#[test]
+#[ignore = "needs drills/servers/queues/install"]
+fn a_pull_sink_from_the_console_gives_its_hooks_to_boto3() {
+    let (node, port) = pull::start("", "");
+    console_form::enter(&node, "pull", &json!({ "secret": pull::SECRET }));
+    let (id, url) = (node.post("default/s", &json!({})), format!("http://{port}"));
+    assert_eq!(
+        client("pull_all", json!([url, url, pull::SECRET, 1, null])),
+        json!([id])
+    );
+    wait_delivered(&node, &id);
 }
 
 #[test]

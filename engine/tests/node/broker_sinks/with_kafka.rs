@@ -134,6 +134,13 @@ fn conforms() {
         read: &|| read(["kafka", PLAIN, &topic]),
     });
     assert_eq!(message["key"], "A-0");
+    // A managed source cannot name the files of a client certificate, which the other listener requires.
+    console_form::check(Form {
+        kind: "kafka",
+        brokers: PLAIN,
+        fields: json!({ "brokers": PLAIN.replace(',', ", "), "topic": topic }),
+        read: &|| read(["kafka", PLAIN, &topic]),
+    });
 }
 
 #[test]

@@ -240,6 +240,13 @@ fn conforms() {
         read: &|| read(["nats", url, "s"]),
     });
     assert_eq!(message["headers"]["ankusa_key"], "A-0");
+    let address = url.replace("nats://", "");
+    console_form::check(Form {
+        kind: "jetstream",
+        brokers: &address,
+        fields: json!({ "servers": address, "subject": "hooks.a", "auth.username": "u", "auth.password": "correct" }),
+        read: &|| read(["nats", url, "s"]),
+    });
 }
 
 #[test]

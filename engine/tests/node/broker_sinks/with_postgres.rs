@@ -123,6 +123,13 @@ fn conforms() {
         read: &|| serde_json::from_str(&server.sql(select)).unwrap(),
     });
     assert_eq!(message["key"], "A-0");
+    let url = format!("postgres://u:p%40ss%2Fword@{}/postgres", server.address);
+    console_form::check(Form {
+        kind: "postgres",
+        brokers: &server.address.to_string(),
+        fields: json!({ "url": url }),
+        read: &|| serde_json::from_str(&server.sql(select)).unwrap(),
+    });
 }
 
 #[test]

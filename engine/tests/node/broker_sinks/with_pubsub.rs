@@ -25,6 +25,18 @@ fn conforms_and_gets_tokens_from_a_key_and_from_the_metadata_server() {
         read: &read,
     });
     assert_eq!(message["key"], "A-0");
+    console_form::check(Form {
+        kind: "google_pubsub",
+        brokers: "",
+        fields: json!({
+            "project": "p",
+            "topic": "hooks",
+            "endpoint": format!("http://{rest}"),
+            "auth.type": "token",
+            "token": "correct",
+        }),
+        read: &read,
+    });
 
     let id_token = format!(
         "e30.{}.x",

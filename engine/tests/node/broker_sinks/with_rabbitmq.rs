@@ -154,6 +154,12 @@ fn conforms_and_retries_what_no_queue_takes() {
             read: &|| broker.read("hooks"),
         });
         assert_eq!(message["key"], "A-0");
+        console_form::check(Form {
+            kind: "rabbitmq",
+            brokers: &plain.to_string(),
+            fields: json!({ "url": format!("amqp://guest:guest@{plain}/%2F"), "exchange": "hooks" }),
+            read: &|| broker.read("hooks"),
+        });
 
         broker.bind(
             "full",

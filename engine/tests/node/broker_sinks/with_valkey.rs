@@ -15,6 +15,7 @@ fn conforms() {
     };
     let entries =
         || serde_json::from_str::<Vec<Value>>(&server.cli("-n 2 --json XRANGE hooks - +")).unwrap();
+    let read = || entries().iter().map(message_of_entry).collect();
     let message = conformance::check(Subject {
         server: server.address,
         keys: "type: redis, url: 'redis://u:SECRET@ADDRESS/2', stream: hooks, max_record_bytes: 10000",
@@ -22,9 +23,15 @@ fn conforms() {
         refusal: "WRONGPASS",
         oversized: (20_000, "max_record_bytes"),
         discovers: false,
-        read: &|| entries().iter().map(message_of_entry).collect(),
+        read: &read,
     });
     assert_eq!(message["headers"]["ankusa_key"], "A-0");
+    console_form::check(Form {
+        kind: "redis",
+        brokers: &server.address.to_string(),
+        fields: json!({ "url": format!("redis://u:correct@{}/2", server.address), "stream": "hooks" }),
+        read: &read,
+    });
 }
 
 #[test]

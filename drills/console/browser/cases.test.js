@@ -5,11 +5,10 @@ import assert from "node:assert/strict";
 import { renameSync, rmSync, writeFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { startBrowser } from "./browser.js";
-import { SECRET, startSite, until } from "./site.js";
-import { runSteps, toolsFor } from "./steps.js";
+import { SECRET, startSite, startTraffic, until } from "./site.js";
+import { runSteps, userOf } from "./steps.js";
 
 const [FIRST, SECOND] = ["token-of-the-first-admin", "token-of-the-second-admin"];
-const TRAFFIC_MS = 200;
 const FORM = "application/x-www-form-urlencoded";
 
 const site = await startSite();
@@ -23,36 +22,9 @@ Object.assign(config.sources, {
 });
 await site.reload();
 
-let isFlowing = true;
-/** Ends with the first request that fails. */
-const traffic = (async () => {
-  for (; isFlowing; await sleep(TRAFFIC_MS)) await site.post("noise/noise", "");
-})();
-
+const stopTraffic = startTraffic(() => site.post("noise/noise", ""));
 const session = await startBrowser(site.admin);
 const { page, screenshot } = session;
-
-/** @param {import("playwright-core").Page} tab */
-function userOf(tab) {
-  const tools = toolsFor(tab);
-  const [dialog, toast] = [tab.locator("dialog"), tab.locator("#toast")];
-  /** @param {string} address */
-  async function visit(address) {
-    await tools.idle();
-    // The handler of the console runs first, and marks the page as busy.
-    await tab.evaluate((hash) => {
-      const isOpen = location.hash === hash;
-      const left = new Promise((resolve) => addEventListener("hashchange", () => resolve(null), { once: true }));
-      if (isOpen) dispatchEvent(new HashChangeEvent("hashchange"));
-      else location.hash = hash;
-      return left;
-    }, `#/${address}`);
-    await tools.idle();
-  }
-  /** @param {string} label */
-  const field = (label) => tab.getByLabel(label, { exact: true });
-  return { ...tools, tab, dialog, toast, visit, field };
-}
 
 const { main, rows, card, see, seeRows, idle, press, dialog, toast, visit, field } = userOf(page);
 const other = userOf(await session.newUser());
@@ -437,8 +409,7 @@ const steps = {
   async "a restart is given as the reason for a sign-in, and a trial without an archive says why it failed"() {
     await page.goto(site.signInLink());
     await see("Sources", main.locator("h1"));
-    isFlowing = false;
-    await traffic;
+    await stopTraffic();
     Reflect.deleteProperty(config, "archive");
     Object.assign(config.sources, { plain: { verify: { type: "none" }, sinks: [{ type: "log" }] } });
     await site.restart();
@@ -466,7 +437,4 @@ const steps = {
   },
 };
 
-runSteps("actions and messages of the web console", steps, session, async () => {
-  isFlowing = false;
-  await traffic.finally(site.stop);
-});
+runSteps("actions and messages of the web console", steps, session, () => stopTraffic().finally(site.stop));

@@ -11,6 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 export const TIMEOUT_MS = 60_000;
 export const SECRET = "the-secret-of-the-provider";
+const TRAFFIC_MS = 200;
 /** Outgoing connections use 127.0.0.1, so they cannot take a port of this address. */
 const NODE_IP = "127.0.0.2";
 
@@ -24,6 +25,21 @@ export async function until(what, holds) {
     assert(Date.now() < deadline, `timed out: ${what}`);
     await sleep(25);
   }
+}
+
+/**
+ * Repeats a request until one fails. Returns a function that stops it, and that throws that failure.
+ * @param {() => Promise<unknown>} request
+ */
+export function startTraffic(request) {
+  let isFlowing = true;
+  const traffic = (async () => {
+    for (; isFlowing; await sleep(TRAFFIC_MS)) await request();
+  })();
+  return () => {
+    isFlowing = false;
+    return traffic;
+  };
 }
 
 /**

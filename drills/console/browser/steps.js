@@ -84,6 +84,31 @@ export function toolsFor(page) {
 }
 
 /**
+ * The tools for a tab, with those that open an address and find its dialog, its toast and its fields.
+ * @param {import("playwright-core").Page} tab
+ */
+export function userOf(tab) {
+  const tools = toolsFor(tab);
+  const [dialog, toast] = [tab.locator("dialog"), tab.locator("#toast")];
+  /** @param {string} address */
+  async function visit(address) {
+    await tools.idle();
+    // The handler of the console runs first, and marks the page as busy.
+    await tab.evaluate((hash) => {
+      const isOpen = location.hash === hash;
+      const left = new Promise((resolve) => addEventListener("hashchange", () => resolve(null), { once: true }));
+      if (isOpen) dispatchEvent(new HashChangeEvent("hashchange"));
+      else location.hash = hash;
+      return left;
+    }, `#/${address}`);
+    await tools.idle();
+  }
+  /** @param {string} label */
+  const field = (label) => tab.getByLabel(label, { exact: true });
+  return { ...tools, tab, dialog, toast, visit, field };
+}
+
+/**
  * Runs the steps until one fails, and then prints the page.
  * @param {string} title
  * @param {Record<string, () => Promise<void>>} steps

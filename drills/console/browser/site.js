@@ -53,11 +53,18 @@ async function listen(server, ip) {
 
 /** @param {object} [sections] replace those of the configuration */
 export async function startSite(sections = {}) {
-  /** While `rejection` is set, the consumer responds with `status` and that body. */
-  const consumer = { rejection: "", status: 422, delivered: /** @type {Set<string>} */ (new Set()), requests: 0 };
+  /** While `rejection` is set, the consumer responds with `status` and that body. It waits `delayMs` before each response. */
+  const consumer = {
+    rejection: "",
+    status: 422,
+    delayMs: 0,
+    delivered: /** @type {Set<string>} */ (new Set()),
+    requests: 0,
+  };
   const server = createServer((request, response) => {
-    request.resume().on("end", () => {
+    request.resume().on("end", async () => {
       if (request.method === "GET") return response.setHeader("content-type", "text/html").end("Another site");
+      if (consumer.delayMs) await sleep(consumer.delayMs);
       consumer.requests += 1;
       if (!consumer.rejection) consumer.delivered.add(`${request.url} ${request.headers["x-ankusa-id"]}`);
       response.writeHead(consumer.rejection ? consumer.status : 200, { connection: "close" }).end(consumer.rejection);

@@ -187,8 +187,9 @@ fn keep_at(pattern: &str, old: &Value, shown: &Value, new: &mut Value) {
                 }
             }
         }
-        _ if (new == shown || *new == REDACTED)
-            && shown.as_str().is_some_and(|text| text.contains(REDACTED)) =>
+        // A URL without a path is shown with a slash and without a placeholder.
+        _ if new == shown
+            || (*new == REDACTED && shown.as_str().is_some_and(|text| text.contains(REDACTED))) =>
         {
             new.clone_from(old)
         }
@@ -292,6 +293,15 @@ mod tests {
         assert!(!shown.to_string().contains("CANARY"), "{shown}");
         keep_secrets(&stored(), &mut shown);
         assert_eq!(shown, stored());
+    }
+
+    #[test]
+    fn a_url_without_a_path_is_restored_as_it_was_written() {
+        let old = json!({ "sinks": [{ "type": "http", "url": "http://app:8080" }] });
+        let mut given = redact(&old);
+        assert_ne!(given, old);
+        keep_secrets(&old, &mut given);
+        assert_eq!(given, old);
     }
 
     #[test]

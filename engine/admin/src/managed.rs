@@ -341,6 +341,7 @@ pub(super) fn plan(
         if let Some(placeholder) = findings.placeholders().next() {
             return Err(placeholder.into());
         }
+        findings.check_expressions()?;
         source.check_deciders(old.as_deref())?;
         let source = Arc::new(source);
         managed::validate(&source, config)?;

@@ -1,5 +1,5 @@
 //! Settings with which anyone could pass a verification, such as a placeholder in place of a secret, or with
-//! which the wrong handler could approve a request. Pure.
+//! which the wrong handler could approve a request. Invalid expressions that a stored source can have count too. Pure.
 //!
 //! Such a setting is an error for `check-config`, and for the reload that would introduce it, because
 //! the operator can then correct it while the old configuration stays in effect. At a start it is only a warning, so that
@@ -59,7 +59,14 @@ pub(super) fn find(config: &Config, values: &Values, env: &Env) -> Vec<UnsafeSet
             warning,
         })
     });
-    placeholders.chain(open_sources).chain(rivals).collect()
+    let failing = values.failing_expressions.borrow();
+    let expressions = failing.iter().map(|warning| UnsafeSetting {
+        key: with_sink_name(&warning.path, values),
+        placeholders: Vec::new(),
+        warning: warning.clone(),
+    });
+    let of_sources = open_sources.chain(rivals).chain(expressions);
+    placeholders.chain(of_sources).collect()
 }
 
 pub(super) fn rival_deciders_warning(source: &str, values: &Values) -> Option<Warning> {

@@ -7,6 +7,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use ankusa_syntax::expression::{Expression, SyntaxError};
+
 use super::areas::Cores;
 use super::expand::Given;
 use super::key::{Data, Fallback, Key};
@@ -39,6 +41,8 @@ pub struct Values {
     pub with_one_query: std::collections::BTreeSet<String>,
     /// By the path of a source, the names of its [`rivals`](crate::providers::deciders::rivals).
     pub rival_deciders: BTreeMap<String, [String; 2]>,
+    /// The invalid expressions that do not stop a start. Every evaluation of them fails.
+    pub failing_expressions: RefCell<Vec<crate::Warning>>,
     /// The values come from the API, so they must not name files.
     pub is_managed: bool,
     /// From the [`Env`](crate::Env).
@@ -191,6 +195,32 @@ impl<'a> Reader<'a> {
         };
         let place = self.values.place(&path);
         self.values.fault(path, place, fault);
+    }
+
+    /// Compiles the expression of the key `name`. See [`Values::failing_expressions`] for the errors that it lets pass.
+    pub fn expression(
+        &self,
+        name: &str,
+        text: &str,
+        compile: fn(&str) -> Result<Expression, SyntaxError>,
+    ) -> Result<Expression, SyntaxError> {
+        compile(text).or_else(|error| {
+            if !error.is_missed_by_parser() {
+                return Err(error);
+            }
+            let path = table::join(&self.path, name);
+            let mut failing = self.values.failing_expressions.borrow_mut();
+            if failing.iter().all(|known| known.path != path) {
+                failing.push(crate::Warning {
+                    place: self.values.place(&path),
+                    path,
+                    text: format!(
+                        "{error}. Until that is corrected, the expression fails for every hook"
+                    ),
+                });
+            }
+            Ok(Expression::failing(text, &error))
+        })
     }
 
     fn data(&self, name: &str) -> Option<Data> {

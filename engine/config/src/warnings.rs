@@ -122,6 +122,9 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         ),
         None => {}
     }
+    for failing in values.failing_expressions.borrow().iter() {
+        warn(failing.path.clone(), failing.text.clone());
+    }
     // In the reference, `tenant_path` shares a source of the default tenant among all tenants.
     let expects_sharing = c.compat == Compat::Reference && c.http.routing == Routing::TenantPath;
     for source in sources {

@@ -409,6 +409,10 @@ fn an_error_or_a_warning_says_what_to_write() {
             when("'||' != body.a && body.b"),
             "column 16: write `and` in place of `&&`",
         ),
+        (
+            when("body.a == 'x' && body.b"),
+            "column 15: write `and` in place of `&&`",
+        ),
         (when("body.a || body.b"), "write `or` in place of `||`"),
         (when("!body.a"), "write `not` in place of `!`"),
         (

@@ -79,7 +79,8 @@ pub struct SuccessRule {
 impl SuccessRule {
     pub fn read(r: &Reader<'_>) -> Option<SuccessRule> {
         let fault = |why: String| r.fault("success_when", Fault::Rule(why));
-        let compiled = Expression::compile_for_response(&r.text_opt("success_when")?);
+        let text = r.text_opt("success_when")?;
+        let compiled = r.expression("success_when", &text, Expression::compile_for_response);
         let expression = compiled.map_err(|error| fault(error.to_string())).ok()?;
         if expression.reads_body() && r.int("max_response_bytes") == 0 {
             fault("reads the body, but max_response_bytes is 0".into());

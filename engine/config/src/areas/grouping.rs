@@ -60,7 +60,8 @@ impl GroupBy {
     }
 
     fn compile(source: &Reader<'_>, key: &str, text: &str, has_type: bool) -> Option<GroupBy> {
-        let expression = Expression::compile_key(text)
+        let expression = source
+            .expression(key, text, Expression::compile_key)
             .map_err(|error| source.fault(key, Fault::Rule(error.to_string())))
             .ok()?;
         let lacks_type = !has_type && expression.reads(Variable::Event);

@@ -90,7 +90,7 @@ impl DecisionRule {
             );
             text = known?.into();
         }
-        let compiled = Expression::compile(&text);
+        let compiled = sink.expression("decisions", &text, Expression::compile);
         let expression = compiled
             .map_err(|error| refuse(true, &error.to_string()))
             .ok()?;

@@ -208,7 +208,7 @@ impl SinkRouting {
             }
         }
         let [when, transform, key_from] = ["when", "transform", "key_from"].map(|key| {
-            let compiled = Expression::compile(&r.text_opt(key)?);
+            let compiled = r.expression(key, &r.text_opt(key)?, Expression::compile);
             let expression = compiled
                 .map_err(|error| fault(key, error.to_string()))
                 .ok()?;

@@ -168,9 +168,9 @@ fn read_expression(r: &Reader<'_>, key: &str, source: &Reader<'_>) -> Option<Exp
     let text = r.text_opt(key)?;
     // A path with a missing part would name another resource.
     let compiled = if key == "path_from" {
-        Expression::compile_key(&text)
+        r.expression(key, &text, Expression::compile_key)
     } else {
-        Expression::compile(&text)
+        r.expression(key, &text, Expression::compile)
     };
     let expression = compiled
         .inspect_err(|error| forbid(r, key, true, &error.to_string()))

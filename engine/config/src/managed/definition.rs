@@ -102,6 +102,17 @@ impl Findings {
         })
     }
 
+    /// Fails for an invalid expression that does not keep a stored source from loading.
+    pub fn check_expressions(&self) -> Result<(), InvalidSource> {
+        match self.values.failing_expressions.borrow().first() {
+            Some(warning) => {
+                let key = self.key(&warning.path).unwrap_or_default();
+                Err(InvalidSource::new(key, warning.text.clone()))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// The warnings and notes that the source would get in the configuration file, each after its key.
     pub fn warnings(&self, source: &Arc<ManagedSource>, config: &Config) -> Vec<(String, String)> {
         let sources = [config.catalog().resolve_managed(Arc::clone(source))];

@@ -48,6 +48,7 @@ pub struct SyntaxError {
     line: usize,
     column: usize,
     message: String,
+    is_missed_by_parser: bool,
 }
 
 impl SyntaxError {
@@ -58,7 +59,14 @@ impl SyntaxError {
             line: before.matches('\n').count() + 1,
             column: line.chars().count() + 1,
             message: message.into(),
+            is_missed_by_parser: false,
         }
+    }
+
+    /// Whether the error directly follows a string, where MiniJinja's parser takes it for the end of the expression. A stored
+    /// source can have such an expression, so it must still load, as [`Expression::failing`].
+    pub fn is_missed_by_parser(&self) -> bool {
+        self.is_missed_by_parser
     }
 }
 
@@ -156,6 +164,8 @@ pub struct Expression {
     parts: Arc<[Part]>,
     /// The expression is only one input, such as `body.items[0].id`.
     is_input: bool,
+    /// Set if every evaluation fails with this message.
+    failure: Option<Box<str>>,
 }
 
 impl Expression {
@@ -173,6 +183,17 @@ impl Expression {
         Expression::compile_with(text, RESPONSE, &ENVIRONMENT)
     }
 
+    /// An expression with an invalid `text`, whose every evaluation fails with `error`.
+    pub fn failing(text: &str, error: &SyntaxError) -> Expression {
+        Expression {
+            text: text.into(),
+            inputs: Vec::new(),
+            parts: Arc::new([]),
+            is_input: false,
+            failure: Some(error.to_string().into()),
+        }
+    }
+
     fn compile_with(
         text: &str,
         variables: Variables,
@@ -188,6 +209,7 @@ impl Expression {
             text: text.into(),
             inputs,
             is_input,
+            failure: None,
             parts: parts.map_err(|error| SyntaxError::at(text, 0, message_of(&error)))?,
         })
     }
@@ -228,6 +250,9 @@ impl Expression {
         &self,
         mut read: impl FnMut(&Input, &mut InputBudget) -> Result<Value, E>,
     ) -> Result<Value, E> {
+        if let Some(failure) = &self.failure {
+            return Err(EvalError::Failed(failure.to_string()).into());
+        }
         let mut budget = InputBudget(DATA_BYTES_MAX);
         let mut inputs = SmallVec::<Value, 4>::new();
         for input in &self.inputs {

@@ -29,10 +29,18 @@ pub(super) fn rewrite(
     variables: Variables,
 ) -> Result<(Vec<Code>, Vec<Input>), SyntaxError> {
     check_size(text)?;
-    let tree = parse_expr(text).map_err(|error| {
+    let explain = |error: minijinja::Error| {
         let offset = error.range().map_or(0, |range| range.start);
         foreign_operator(text).unwrap_or_else(|| SyntaxError::at(text, offset, message_of(&error)))
-    })?;
+    };
+    let tree = parse_expr(text).map_err(explain)?;
+    // The parser drops the error of a token that follows a string, and would read `a == 'x' && b` as `a == 'x'`.
+    if let Some(error) = tokenize(text, true, Default::default()).find_map(Result::err) {
+        return Err(SyntaxError {
+            is_missed_by_parser: true,
+            ..explain(error)
+        });
+    }
     let mut writer = Writer {
         text,
         variables,
@@ -94,7 +102,7 @@ fn check_size(text: &str) -> Result<(), SyntaxError> {
         ));
     }
     let (mut depth, mut signs, mut branches) = (0usize, 0, 0);
-    // The parser reports a token that cannot be read.
+    // The caller reports a token that cannot be read.
     let tokens = tokenize(text, true, Default::default()).map_while(Result::ok);
     for (count, (token, span)) in tokens.enumerate() {
         match token {

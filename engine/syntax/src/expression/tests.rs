@@ -453,3 +453,23 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn text_that_cannot_be_read_after_a_string_is_not_dropped() {
+    for (rest, message) in [
+        ("&& body.b", "write `and` in place of `&&`"),
+        ("& body.b", "unexpected character"),
+        ("? 1 : 2", "unexpected character"),
+        ("; body.b", "unexpected character"),
+        ("'open", "unexpected end of string"),
+    ] {
+        let text = format!("body.a == 'x' {rest}");
+        let error = Expression::compile(&text).unwrap_err();
+        assert!(error.to_string().contains(message), "{text}: {error}");
+        assert!(error.is_missed_by_parser(), "{text}");
+        let result = Expression::failing(&text, &error).evaluate(|_, _| Ok(Value::UNDEFINED));
+        assert_eq!(result, Err(EvalError::Failed(error.to_string())));
+    }
+    let error = Expression::compile("body.a && body.b").unwrap_err();
+    assert!(!error.is_missed_by_parser());
+}

@@ -184,3 +184,29 @@ fn a_decision_without_a_type_still_reaches_the_sink_that_answers_it() {
     until_finished(&node);
     assert_eq!(requests(&sink, "handler").len(), 1);
 }
+
+#[test]
+fn a_filter_with_unreadable_text_after_a_string_fails_the_check_but_not_the_start() {
+    const CUT: &str = r#"when: "body.type != 'x' && body.other""#;
+    let sink = Sink::start(200);
+    let node = start(&sink, &[http_sink(&sink, "out", CUT)]);
+    let check = binary()
+        .args(["check-config", "--config"])
+        .arg(node.file())
+        .output()
+        .unwrap();
+    let printed = String::from_utf8([check.stdout, check.stderr].concat()).unwrap();
+    assert!(!check.status.success(), "{printed}");
+    assert!(
+        printed.contains("write `and` in place of `&&`"),
+        "{printed}"
+    );
+
+    let [own, _] = post_both(&node);
+    until_dead(&node, 2);
+    assert_received(&sink, "out", &[]);
+    edit(&node, CUT, CORRECTED);
+    node.reload();
+    replay_dead(&node, 1);
+    assert_received(&sink, "out", &[&own]);
+}

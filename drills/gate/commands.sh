@@ -176,7 +176,8 @@ build_programs() { drills/cargo build --bins --test node --message-format json-r
 # Its other targets would replace target/debug/ankusa.
 compile_tests() {
   drills/cargo --readme test --lib --no-run "$@" &&
-    drills/cargo build --lib --bins --tests --exclude=ankusa-{wal,engine,bucket,limits,runtime,syntax,commit,config,routing,delivery,cores,records,fleet,operations,admin,cli} "$@" &&
+    drills/cargo build --lib --bins --tests --exclude=ankusa-{wal,engine,bucket,limits,runtime,syntax,commit,config,routing,delivery,cores} \
+      --exclude=ankusa-{storage,problems,fleet-dedupe,backup,jobs,quarantine,events,health,host-loss,fleet,api,operations,admin,cli} "$@" &&
     drills/cargo build --test '*' "$@"
 }
 

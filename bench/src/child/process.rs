@@ -95,15 +95,18 @@ impl Child {
             source,
         })?;
         let mut command = Command::new(program);
-        command
-            .args(args)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped());
-        let mut child = Child::start(
-            command,
-            args.first().copied().unwrap_or("child"),
-            Some(core),
-        )?;
+        command.args(args);
+        Child::start_server(command, args.first().copied().unwrap_or("child"), core)
+    }
+
+    /// Starts a server, pinned to `core`, and waits for its `listening` line.
+    pub fn start_server(
+        mut command: Command,
+        what: &str,
+        core: usize,
+    ) -> Result<(Child, SocketAddr), ChildError> {
+        command.stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut child = Child::start(command, what, Some(core))?;
         let address = child.wait_listening()?;
         Ok((child, address))
     }

@@ -1,6 +1,6 @@
 //! `peers`: compares the node's durable writes with those of other servers, in one run on one disk.
 //!
-//! Each request writes one 1 KB record and is answered when that is durable. All servers get the same client
+//! Each request writes one record and is answered when that is durable. All servers get the same client
 //! loop, without pipelining, in alternating rounds:
 //!
 //! - Redis with an append-only file and `appendfsync always`

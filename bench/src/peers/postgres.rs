@@ -16,7 +16,9 @@ use super::{Peer, body};
 
 const START_PATIENCE: Duration = Duration::from_secs(30);
 
-const TABLE: &str = "CREATE TABLE hooks (id bigserial PRIMARY KEY, body text NOT NULL)";
+/// `EXTERNAL` turns compression off, as in the other servers. The benchmark's bodies would compress to almost nothing.
+const TABLE: &str = "CREATE TABLE hooks (id bigserial PRIMARY KEY, body text NOT NULL); \
+    ALTER TABLE hooks ALTER body SET STORAGE EXTERNAL";
 
 const SETTINGS: [(&str, &str); 8] = [
     ("fsync", "on"),

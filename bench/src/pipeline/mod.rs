@@ -18,11 +18,13 @@ mod latency;
 mod modes;
 pub(crate) mod nginx;
 mod order;
+mod pacing;
 mod recovery;
 mod rescue;
 mod results;
 pub(crate) mod rig;
 mod sharing;
+mod small_handler;
 mod throughput;
 
 use std::path::PathBuf;
@@ -59,6 +61,10 @@ enum Part {
     Boot,
     /// How soon the backlog is gone after each of --faults, at the first of --rates; waits at most --hold
     Recovery,
+    /// Throughput and CPU time on Kafka, beside --small-handler; needs --kafka
+    SmallHandler,
+    /// Adaptive pacing beside `pacing: off`, for a burst to a consumer with a rate limit; waits at most --hold
+    Pacing,
 }
 
 impl Part {
@@ -66,7 +72,11 @@ impl Part {
     fn takes_samples(self) -> bool {
         matches!(
             self,
-            Part::Throughput | Part::Modes | Part::Latency | Part::KafkaLatency
+            Part::Throughput
+                | Part::Modes
+                | Part::Latency
+                | Part::KafkaLatency
+                | Part::SmallHandler
         )
     }
 }
@@ -128,13 +138,16 @@ pub(crate) struct PipelineArgs {
     /// The `minio` program
     #[arg(long, default_value = "target/servers/bin/minio", value_name = "FILE")]
     minio: PathBuf,
+    /// The program that is built from `bench/small-handler`
+    #[arg(long, default_value = "target/small-handler", value_name = "FILE")]
+    small_handler: PathBuf,
     /// Path of `drills/kafka`, whose brokers must be running
     #[arg(long, value_name = "FILE")]
     kafka: Option<PathBuf>,
     /// Replicas of the topic in the part `kafka-latency`
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=3))]
     replicas: u8,
-    /// How long the part `recovery` waits for a backlog to go, at least 1s
+    /// How long the parts `recovery` and `pacing` wait for a backlog to go, at least 1s
     #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_hold)]
     hold: Duration,
 }
@@ -188,7 +201,7 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
     let has_samples = args.common.bodies.iter().any(|own| own.samples().is_some());
     ensure!(
         !has_samples || args.parts.iter().all(|part| part.takes_samples()),
-        "--bodies must be sizes, except for the parts throughput, modes, latency and kafka-latency"
+        "--bodies must be sizes, except for the parts throughput, modes, latency, kafka-latency and small-handler"
     );
     let rig = Rig::start(&args.common)?;
     let mut report = args.common.report("pipeline");
@@ -201,6 +214,8 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
         Part::KafkaLatency => dual::delivering(&rig, &mut report, args),
         Part::Sharing => sharing::run(&rig, &mut report, args.sharing_cores.into()),
         Part::Recovery => recovery::run(&rig, &mut report, args),
+        Part::SmallHandler => small_handler::run(&rig, &mut report, args),
+        Part::Pacing => pacing::run(&rig, &mut report, args.hold),
         Part::Boot => boot::run(&rig, &mut report, args.hooks),
     });
     drop(rig);

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -12,7 +13,7 @@ use super::CommonArgs;
 use super::bodies::Bodies;
 use super::nginx::Nginx;
 use crate::args::fresh_dir;
-use crate::child::{Node, NodePlan};
+use crate::child::{Child, Node, NodePlan};
 use crate::ingest::node_subject;
 use crate::load::{LoadPlan, LoadResult, Pace, Scheme, Stop};
 use crate::measure::{Measured, Round, Subject, measure, measure_with};
@@ -60,6 +61,10 @@ enum Process {
     },
     Proxy {
         _nginx: Nginx,
+    },
+    /// A server that delivers nothing.
+    Other {
+        _child: Child,
     },
 }
 
@@ -186,6 +191,22 @@ impl<'a> Rig<'a> {
         Ok(all)
     }
 
+    /// Starts a server on the node's CPU. It must print `listening ADDRESS`.
+    pub(super) fn without_consumer(&self, name: &str, command: Command) -> Result<Running> {
+        let (child, address) = Child::start_server(command, name, self.args.bench.server_core)?;
+        Ok(Running {
+            subject: Subject {
+                name: name.to_owned(),
+                address,
+                path: "/webhooks/demo".to_owned(),
+                pid: child.pid(),
+                device: None,
+            },
+            bodies: self.args.bodies[0].clone(),
+            process: Process::Other { _child: child },
+        })
+    }
+
     /// The rounds of a measurement, with the first body size.
     pub(super) fn rounds(&self) -> impl Iterator<Item = Round> {
         (1..=self.args.bench.rounds as usize).map(|number| self.round(number))
@@ -242,7 +263,9 @@ impl Running {
     pub(super) fn node(&self) -> Result<&Node> {
         match &self.process {
             Process::Node { node, .. } => Ok(node),
-            Process::Proxy { .. } => anyhow::bail!("{} is not a node", self.subject.name),
+            Process::Proxy { .. } | Process::Other { .. } => {
+                anyhow::bail!("{} is not a node", self.subject.name)
+            }
         }
     }
 
@@ -253,12 +276,23 @@ impl Running {
             .with_context(|| format!("the node does not report {name}"))
     }
 
+    /// Whether the consumer receives the hooks that this subject acknowledges.
+    pub(super) fn delivers(&self) -> bool {
+        match &self.process {
+            Process::Node { setup, .. } => {
+                setup.config["sources"]["demo"]["sinks"][0]["paused"] != true
+            }
+            Process::Proxy { .. } => true,
+            Process::Other { .. } => false,
+        }
+    }
+
     /// Waits until the node has finished all hooks, unless its sink is paused, and is idle.
     pub(super) fn settle(&self) -> Result<()> {
         let Process::Node { node, setup, .. } = &self.process else {
             return Ok(());
         };
-        if setup.config["sources"]["demo"]["sinks"][0]["paused"] != true {
+        if self.delivers() {
             drain(node)?;
         }
         setup.plan.await_slots(TIMEOUT)

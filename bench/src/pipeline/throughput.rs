@@ -110,7 +110,7 @@ pub(super) fn deliver(rig: &Rig<'_>, running: &Running, round: &Round) -> Result
     let measured = running.measure(&closed_loop(&running.subject, round))?;
     let hooks = measured.load.acked.len();
     wait_for("deliveries", || {
-        Ok(rig.consumer.received()? >= before + hooks)
+        Ok(!running.delivers() || rig.consumer.received()? >= before + hooks)
     })?;
     Ok((measured, hooks as f64 / start.elapsed().as_secs_f64()))
 }

@@ -34,7 +34,7 @@ pub(crate) struct Cluster {
 /// The intake topic of one node.
 pub(crate) struct Topic<'a> {
     cluster: &'a Cluster,
-    pub(super) name: String,
+    pub(in crate::pipeline) name: String,
     /// The node's `intake.node_id`.
     pub(super) node: String,
     is_temporary: bool,

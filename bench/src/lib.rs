@@ -20,6 +20,7 @@ pub mod child;
 pub mod cli;
 mod concurrency;
 pub mod device;
+mod engines;
 pub mod gate;
 pub mod hostfacts;
 pub mod ingest;

@@ -279,6 +279,9 @@ LAST = Lane([
          paths="(engine|wal|net|intake|recovery)/.*src/"),
     Part("clippy lints, all targets", SECOND, "rust_lint drills/cargo clippy --all-targets -- -D warnings",
          paths=r"[^/]*/(examples|benches)/.*\.rs"),
+    Part("peers of the benchmarks", SECOND,
+         "vet bench/small-handler && rust_lint bench/with-rocksdb cargo clippy --locked --package ankusa-bench --features engine-peers -- -D warnings",
+         needs="go", permits=[Permit.INSTALLING], paths="bench/(src/engines|small-handler|with-rocksdb)|engine/storage/"),
     # These build with other features, and the second replaces the node binary, so they come last.
     Part("fuzzing", LONG, 'env ANKUSA_FUZZ_SEED="${ANKUSA_FUZZ_SEED:-1}" drills/fuzzing/fuzz'),
     Part("quick build", LONG, "quick_build", on_epoll=True, needs="node stripe", reads_manual=True),

@@ -18,6 +18,8 @@ pub(super) enum DevCommand {
     Concurrency(crate::concurrency::ConcurrencyArgs),
     /// Compare the WAL of one shard with raw device writes
     Wal(crate::wal::WalArgs),
+    /// Compare the storage engine with the raw device, RocksDB and fjall
+    Engines(crate::engines::EnginesArgs),
     /// Measure resident memory per undelivered hook and per dedupe key
     Memory(crate::memory::MemoryArgs),
     /// Compare durable writes with Redis, PostgreSQL and NATS JetStream
@@ -35,6 +37,7 @@ pub(super) fn run(command: DevCommand) -> anyhow::Result<()> {
         DevCommand::Lone(args) => crate::lone::run(&args),
         DevCommand::Concurrency(args) => crate::concurrency::run(&args),
         DevCommand::Wal(args) => crate::wal::run(&args),
+        DevCommand::Engines(args) => crate::engines::run(&args),
         DevCommand::Memory(args) => crate::memory::run(&args),
         DevCommand::Peers(args) => crate::peers::run(&args),
         DevCommand::Gate(args) => crate::gate::run(&args),

@@ -145,14 +145,17 @@ def repeated(step: Callable[[], None], threads: int = 1) -> Iterator[None]:
 
 
 def node_config(data: Path, directory: Path, topic: str, ports: dict[str, int]) -> dict[str, object]:
-    sinks = [{"name": name, "type": "http", "url": f"http://127.0.0.1:{ports['handlers']}/{name}"} for name in SINKS]
+    sinks = [{"name": name, "type": "http", "url": f"http://127.0.0.1:{ports['handlers']}/{name}", "allow_unsigned": True} for name in SINKS]
+    backups = directory / "backups"
+    backups.mkdir()
     return {
         "node": {"data_dir": str(data), "cores": 2},
         "http": {"ip": "127.0.0.1", "port": ports["ingest"]},
+        "egress": {"allow": ["127.0.0.1"]},
         "admin": {"port": ports["admin"]},
         "wal": {"type": "dual", "segment_bytes": "16MiB", "min_free_bytes": "64MiB"},
         "intake": {"type": "kafka", "node_id": "stalls", "topic": topic, "kafka": {"brokers": BROKERS.split(",")}},
-        "backup": {"enabled": True, "store": {"type": "local", "root": str(directory / "backups")}, "signing_key": "only-for-this-drill"},
+        "backup": {"enabled": True, "max_age_ms": "1h", "store": {"type": "local", "root": str(backups)}, "signing_key": os.urandom(32).hex()},
         "sources": {"payments": {"verify": {"type": "none"}, "sinks": sinks}},
     }
 

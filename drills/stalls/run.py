@@ -79,7 +79,8 @@ def check_sums(rig: Rig, results: Results) -> None:
 def check_dashboard(rig: Rig) -> None:
     for panel in json.loads((REPOSITORY / "docs/ops/dashboard.json").read_text())["panels"]:
         for target in panel["targets"]:
-            expression = target["expr"].replace("$instance", ".*").replace("$__rate_interval", "1m")
+            # Some panels hide the series that are zero.
+            expression = target["expr"].removesuffix(" > 0").replace("$instance", ".*").replace("$__rate_interval", "1m")
             assert rig.query(expression), f"the panel '{panel['title']}' is empty: {expression}"
 
 

@@ -74,6 +74,7 @@ impl Store for Fjall {
 
     async fn commit(&mut self, body: &Bytes, hooks: usize, old: Vec<u64>) -> Result<Vec<u64>> {
         let new = self.keys.take(hooks);
+        let body = fjall::Slice::from(&body[..]);
         let mut batch = (self.db.batch()).durability(Some(fjall::PersistMode::SyncData));
         (new.clone()).for_each(|key| batch.insert(&self.hooks, key.to_be_bytes(), body.clone()));
         (old.into_iter()).for_each(|key| batch.remove(&self.hooks, key.to_be_bytes()));

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ankusa_commit::Engine;
 use ankusa_commit::claims::{Claim, ClaimRouter, ClaimStore, Claimed, KeyHash, dedupe_hash};
@@ -23,6 +24,9 @@ use crate::{Error, Hook, Receipt};
 pub(crate) const TENANT: &[u8] = b"default";
 pub(crate) const SOURCE: &[u8] = b"storage";
 pub(crate) const SINK: &[u8] = b"consumer";
+
+/// How long [`Storage::finish`] waits at each step of a shared group, before it asks for a sync of its own.
+const SHARED_WAIT: Duration = Duration::from_secs(1);
 
 /// An open store. See the [crate's documentation](crate) for its guarantees.
 ///
@@ -147,7 +151,8 @@ impl Storage {
 
     /// Records durably that the hook is no longer needed, so that the store can reuse its space. Its key stays known.
     ///
-    /// It has no timeout. While writes to the disk fail, it keeps waiting, and the hook stays in the store.
+    /// It shares its sync with the commits and other calls that wait at the same time. It has no timeout. While writes to the
+    /// disk fail, it keeps waiting, and the hook stays in the store.
     ///
     /// # Errors
     /// [`Error::Unknown`] if the hook is already finished. Calls for one hook that overlap can all succeed.
@@ -163,9 +168,25 @@ impl Storage {
         if !self.engine.store.enqueue(delivered) {
             return Err(Error::Overload);
         }
-        self.engine.commit.nudge();
-        let is_durable = self.engine.commit.sync_queued().await;
+        self.engine.commit.hurry();
+        let is_durable =
+            self.finishes_with_next_group(id).await || self.engine.commit.sync_queued().await;
         is_durable.then_some(()).ok_or(Error::DiskFailed)
+    }
+
+    /// Waits for the group that takes the queued record of [`Storage::finish`], and adds no write of its own. Returns false if
+    /// that group is slow, or if a fence may have returned the record to the queue.
+    async fn finishes_with_next_group(&self, id: HookId) -> bool {
+        let store = &self.engine.store;
+        let fences = store.stats().fences;
+        // The index shows the record as soon as its group is submitted.
+        let is_submitted = || self.seq_of(id).is_err();
+        if !store.wait_until(SHARED_WAIT, is_submitted).await {
+            return false;
+        }
+        let lsn = store.applied_lsn();
+        let is_durable = || store.durable_lsn() >= lsn;
+        store.wait_until(SHARED_WAIT, is_durable).await && store.stats().fences == fences
     }
 
     /// Closes the store with a checkpoint, and unlocks its directory. A carried hook is completed by the next open.

@@ -227,3 +227,25 @@ fn a_store_that_is_dropped_during_a_commit_completes_it_and_unlocks() {
         storage.close().await
     });
 }
+
+#[test]
+fn a_commit_and_the_hooks_that_are_finished_with_it_share_one_group() {
+    run(|dir| async move {
+        let storage = Storage::open(options(&dir)).await?;
+        let mut ids = Vec::new();
+        for _ in 0..3 {
+            ids.push(storage.commit(Hook::new("old")).await?.id);
+        }
+        let store = &storage.engine.store;
+        let (before, applied) = (store.stats(), store.applied_lsn());
+        let finish = async |at: usize| {
+            storage.finish(ids[at]).await.unwrap();
+            assert!(store.durable_lsn() > applied);
+        };
+        let all = zip(zip(finish(0), finish(1)), finish(2));
+        let (_, new) = zip(all, storage.commit(Hook::new("new"))).await;
+        assert_eq!(store.stats().groups, before.groups + 1);
+        assert_eq!(storage.unfinished(9), [new?.id]);
+        storage.close().await
+    });
+}

@@ -240,6 +240,11 @@ impl<D: Disk> Commit<D> {
         }
     }
 
+    /// Like [`Commit::nudge`], for records that a caller waits for. They go into the next group, even if it has no hook.
+    pub fn hurry(&self) {
+        self.task.stop_lingering();
+    }
+
     /// Like [`Commit::nudge`], for one record that can wait to share a sync with the next hook. The longest wait
     /// grows with `shards`, the node's number of shards, because each of them gets fewer hooks.
     pub fn defer(&self, shards: u32) {

@@ -96,9 +96,9 @@ impl Evidence {
     }
 
     /// The resource that ran out, or else the stage in which the hooks waited longest. A saturated core is also late to
-    /// see a finished sync, so the waits say nothing then.
+    /// see a finished sync and to read hooks for the archive, so the waits and the backlogs say nothing then.
     pub(super) fn limit(&self) -> Limit {
-        if self.are_cores_saturated() && !self.is_archive_late {
+        if self.are_cores_saturated() {
             Limit::Cores
         } else if self.cpu.background >= SATURATED {
             Limit::SpareCpus

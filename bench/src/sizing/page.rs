@@ -136,8 +136,8 @@ mod tests {
                 "{name}"
             );
             assert_eq!(
-                html.contains("The limiting stage is"),
-                outcome != "unknown",
+                ["The limiting stage is", "The slowest stage was"].map(|text| html.contains(text)),
+                [outcome == "fail", outcome == "pass"],
                 "{name}"
             );
             if let Some(dir) = std::env::var_os("REPORT_EXAMPLES") {

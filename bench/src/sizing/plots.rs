@@ -118,7 +118,7 @@ fn waits(measured: &Measurement) -> Result<String> {
     let lines = [
         ("disk", line(|sample| sample.waits.disk_s)),
         ("intake log", line(|sample| sample.waits.intake_log_s)),
-        ("core", line(|sample| sample.waits.other_s)),
+        ("other", line(|sample| sample.waits.other_s)),
     ];
     plot::over_time(
         "What a hook waited for in the node",

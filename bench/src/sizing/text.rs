@@ -60,7 +60,7 @@ pub(super) fn host(host: &HostFacts) -> String {
 pub(super) fn headline(search: &Search) -> String {
     let Trial { measured, verdict } = search.deciding();
     let target = format!(
-        "{} hooks per second at a p99 of {} ms",
+        "{} hooks per second with a p99 below {} ms",
         count(search.target.rate.into()),
         search.target.p99_ms()
     );
@@ -98,13 +98,13 @@ pub(super) fn findings(search: &Search) -> Vec<String> {
                 ms(measured.ack_ms(99.0)),
                 events(measured.events()),
             ),
-            stage(*limit, measured),
+            format!("The slowest stage was {}", stage(*limit, measured)),
         ],
         Verdict::Fail { misses, limit } => vec![
             missed(misses),
-            format!("{} {}", stage(*limit, measured), remedy(*limit)),
+            format!("The limiting stage is {} {}", stage(*limit, measured), remedy(*limit)),
             match trial.could_use_more_cores() {
-                true => "No more cores were tried. The report gives the node the numbers in --cores, or else up to half of the physical cores, because the load needs the others.".into(),
+                true => "No more cores were tried. Without --cores, the node gets at most half of the physical cores, because the load needs the others. Try a larger host or a lower rate.".into(),
                 false => "No core was half busy, so more cores are unlikely to help.".into(),
             },
         ],
@@ -170,7 +170,7 @@ fn stage(limit: Limit, measured: &Measurement) -> String {
         Limit::Disk | Limit::Cores | Limit::Archive | Limit::Delivery => String::new(),
     };
     format!(
-        "The limiting stage is {}.{figure} The busiest core was {} busy.",
+        "{}.{figure} The busiest core was {} busy.",
         limit.name(),
         percent(measured.busiest_core())
     )

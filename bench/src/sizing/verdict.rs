@@ -231,6 +231,21 @@ mod tests {
     }
 
     #[test]
+    fn an_archive_behind_saturated_cores_is_not_the_limit() {
+        let mut probe = examples::named("fail-cores");
+        (probe.samples.iter_mut()).for_each(|sample| sample.unarchived = 1e6);
+        let Verdict::Fail { misses, limit } = judge(TARGET, &probe) else {
+            panic!("the probe must fail");
+        };
+        assert!(
+            misses
+                .iter()
+                .any(|miss| matches!(miss, Miss::Archive { .. }))
+        );
+        assert_eq!(limit, Limit::Cores);
+    }
+
+    #[test]
     fn the_stage_of_a_tail_is_that_of_the_slow_seconds() {
         let hold = Example {
             intake_log_ms: 5.0,

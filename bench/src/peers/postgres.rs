@@ -34,7 +34,8 @@ const SETTINGS: [(&str, &str); 8] = [
 /// Starts the server with its data in `dir`, and creates the table.
 pub(crate) fn start(programs: Option<&Path>, dir: &Path, core: usize) -> anyhow::Result<Peer> {
     let programs = match programs {
-        Some(dir) => dir.to_owned(),
+        // The programs start in another directory.
+        Some(dir) => std::path::absolute(dir)?,
         None => newest()?,
     };
     make(dir)?;

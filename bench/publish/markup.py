@@ -3,7 +3,7 @@
 import textwrap
 from collections.abc import Iterable, Sequence
 
-from results import Figure
+from results import Figure, Run
 
 LINE_WIDTH = 140
 UNITS = {"1/s": "", "us/hook": "µs", "B/hook": "bytes"}
@@ -35,11 +35,34 @@ def ratio(figure: Figure) -> str:
     return f"{figure.median:.2f}{spread}"
 
 
-def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """The first column names the row, and the others are aligned to the right."""
+def in_milliseconds(figure: Figure) -> str:
+    assert figure.unit == "us", figure
+    return median(Figure(figure.median / 1000, "ms"))
+
+
+def polled_seconds(figure: Figure | None, interval_s: float) -> str:
+    """A time that was found by polling, and so is known only to that interval."""
+    if figure is None:
+        return MISSING
+    if figure.median < interval_s:
+        return f"under {interval_s:g} s"
+    return f"{float(number(round(figure.median / interval_s) * interval_s)):g} s"
+
+
+def table(header: Sequence[str], rows: Iterable[Sequence[str]], names: int = 1) -> str:
+    """The first `names` columns name the row, and the others are aligned to the right."""
     head, *body = ["| " + " | ".join(row) + " |" for row in [header, *rows]]
-    return "\n".join([head, "|---|" + "--:|" * (len(header) - 1), *body])
+    return "\n".join([head, "|" + "---|" * names + "--:|" * (len(header) - names), *body])
 
 
 def paragraph(text: str) -> str:
     return textwrap.fill(text, LINE_WIDTH, break_long_words=False, break_on_hyphens=False)
+
+
+def origin(run: Run) -> str:
+    """Says where the figures of a table come from, and repeats the warnings of its run."""
+    rounds = "one round" if run.rounds == 1 else f"{run.rounds} rounds"
+    length = f" of {run.round_s:g} s" if run.round_s else ""
+    text = f"*Measured on a {run.disk.label}, in {rounds}{length}. [Data](../../bench/results/{run.name}.json).*"
+    warnings = "\n".join(f"- {warning}" for warning in run.warnings)
+    return paragraph(text) + (f"\n\n{warnings}" if warnings else "")

@@ -2,40 +2,41 @@
 
 import dataclasses
 
+import comparisons
 from curves import DISK, KAFKA, NODE, Curves
-from markup import median, paragraph, ratio, table, with_range
+from markup import median, origin, paragraph, polled_seconds, ratio, table, with_range
 from results import PERCENTILES, Host, Run
 
 # The rows of a table, with the name that ankusa-bench gives each.
-INIT_MODES = {"`disk`": "disk, cores 1", "Kafka": "Kafka, cores 1", "Log in a directory": "cores 1"}
-MODES = {"`disk`": f"{NODE} (disk)", "Kafka": f"{NODE} (Kafka)", "Bucket": f"{NODE} (bucket)", "nginx": "nginx"}
+INIT_MODES = {"`disk`": "disk, cores 1", "Kafka": "Kafka, cores 1"}
+MODES = {"`disk`": f"{NODE} (disk)", "Kafka": f"{NODE} (Kafka)", "Bucket": f"{NODE} (bucket)"}
 DESTINATIONS = {"Kafka": "kafka-hang", "An HTTP consumer": "http-hang"}
-HASHING = {"With the kernels": NODE, "Without them": "ANKUSA_SHA_KERNELS=off"}
 SUCCESSORS = {
     "Replacement, Kafka": "replacement on Kafka",
     "Rescue, Kafka": "rescue on Kafka",
     "Replacement, bucket": "replacement on a bucket",
 }
+# How often the benchmarks look at the node, in seconds.
+RECOVERY_POLL_S = 0.5
+HOST_LOSS_POLL_S = 0.05
 GROUPS = {"1,000": "1000 groups", "One": "one group"}
 
 
-def origin(run: Run) -> str:
-    """Says where the figures of a table come from, and repeats the warnings of its run."""
-    rounds = "one round" if run.rounds == 1 else f"{run.rounds} rounds"
-    length = f" of {run.round_s:g} s" if run.round_s else ""
-    text = f"*Measured on a {run.disk.label}, in {rounds}{length}. [Data](../../bench/results/{run.name}.json).*"
-    warnings = "\n".join(f"- {warning}" for warning in run.warnings)
-    return paragraph(text) + (f"\n\n{warnings}" if warnings else "")
-
-
-def latency(curves: Curves, run: Run) -> list[str]:
+def latency(curves: Curves, all_runs: dict[str, Run]) -> list[str]:
+    """The p99 stands beside its two controls: the floor in the same run, and the node on a disk in memory."""
+    run, in_memory = curves.runs(all_runs)
     floor = curves.floors[0]
-    header = [f"Hooks per second, {run.disk.label}", *(f"{name} {p}" for name in ("Ack", floor.capitalize()) for p in PERCENTILES)]
+    header = ["Hooks per second", *(f"Ack {p}" for p in PERCENTILES), f"p99 of the {floor}", f"Ack p99, {in_memory.disk.label}"]
     rows = [
-        [f"{rate:,}", *(median(figure) for subject in (NODE, floor) for figure in curves.latencies(run, subject, rate))]
+        [
+            f"{rate:,}",
+            *map(median, curves.latencies(run, NODE, rate)),
+            median(curves.latencies(run, floor, rate)[1]),
+            median(curves.latencies(in_memory, NODE, rate)[1]),
+        ]
         for rate in run.rates
     ]
-    return [table(header, rows), origin(run)]
+    return [table(header, rows), origin(run), origin(in_memory)]
 
 
 def with_row_title(warning: str) -> str:
@@ -47,13 +48,14 @@ def with_row_title(warning: str) -> str:
 
 def init(run: Run) -> list[str]:
     header = [
-        f"Mode, {run.disk.label}", "Hooks per second", "CPU of the core", "CPU of background threads",
+        "Mode", "Hooks per second", "The core was busy for", "CPU of the core", "CPU of background threads",
         *(f"Ack {p}" for p in PERCENTILES),
     ]
     rows = [
         [
             title,
             with_range(run.figures[f"{name}: delivered"]),
+            median(comparisons.percent(run.figures[f"{name}: busy share of the cores"])),
             median(run.figures[f"{name}: CPU of the cores"]),
             median(run.figures[f"{name}: CPU of background threads"]),
             *map(median, run.latencies(f"{name}, half of the rate")),
@@ -72,12 +74,8 @@ def sharing(run: Run) -> list[str]:
 
 
 def hashing(run: Run) -> list[str]:
-    rows = [
-        [title, with_range(run.figures[f"webhooks, {name}: delivered"]), median(run.figures[f"webhooks, {name}: CPU"])]
-        for title, name in HASHING.items()
-    ]
-    gain = ratio(run.figures[f"webhooks, {NODE} over {HASHING['Without them']}"])
-    return [table(["Hashing", "Hooks per second", "CPU per hook"], rows), f"The ratio of the two rates is {gain}.", origin(run)]
+    gain = ratio(run.figures[f"webhooks, {NODE} over ANKUSA_SHA_KERNELS=off"])
+    return [f"The kernels multiply the node's rate by {gain}.", origin(run)]
 
 
 def modes(run: Run) -> list[str]:
@@ -86,47 +84,45 @@ def modes(run: Run) -> list[str]:
     def p50_and_p99(subject: str) -> list[str]:
         return [median(figure) for figure in run.latencies(f"modes {rate}/s, {subject}")[:2]]
 
-    header = ["Subject", "Hooks per second", "CPU per hook, all threads", f"Ack p50 at {rate:,} per second", "Ack p99"]
-    rows = [
-        [title, with_range(run.figures[f"modes, {name}: delivered"]), median(run.figures[f"modes, {name}: CPU"]), *p50_and_p99(name)]
-        for title, name in MODES.items()
-    ]
-    rows.append(["Bare producer", with_range(run.figures["modes, bare producer: confirmed"]), "", *p50_and_p99("bare producer")])
+    def over_nginx(subject: str) -> list[str]:
+        return [ratio(run.figures[f"modes, {subject} over nginx: {what}"]) for what in ("rate", "CPU")]
+
+    header = ["Subject", "Rate over nginx", "CPU time over nginx", f"Ack p50 at {rate:,} per second", "Ack p99"]
+    rows = [[title, *over_nginx(name), *p50_and_p99(name)] for title, name in MODES.items()]
+    rows += [[title, "", "", *p50_and_p99(name)] for title, name in {"nginx": "nginx", "Bare producer": "bare producer"}.items()]
+    records = with_range(run.figures["modes, bare producer: confirmed"])
     stored = median(run.figures[f"modes, {MODES['Kafka']}: on a broker"])
-    return [table(header, rows), f"With lz4, each replica on the brokers stores {stored} per hook.", origin(run)]
+    brokers = f"The bare producer has published {records} records per second to one partition. With lz4, each replica stores {stored} per hook."
+    return [table(header, rows), paragraph(brokers), origin(run)]
 
 
 def recovery(run: Run) -> list[str]:
     header = [f"Destination, at {run.rates[0]:,} hooks per second", "The backlog falls after", "It is gone after"]
     rows = [
         # If the node takes too long, the run has a warning in place of the figure.
-        [title, *(median(run.figures.get(f"{fault}: the backlog {event}")) for event in ("falls", "is gone"))]
+        [title, *(polled_seconds(run.figures.get(f"{fault}: the backlog {event}"), RECOVERY_POLL_S) for event in ("falls", "is gone"))]
         for title, fault in DESTINATIONS.items()
     ]
     return [table(header, rows), origin(run)]
 
 
 def host_loss(run: Run) -> list[str]:
-    columns = {
-        "Missing": "missing",
-        "Delivered twice": "delivered twice",
-        "In seconds of traffic": "delivered twice, as traffic",
-        "Until ready": "until ready",
-        "From ready until the backlog is gone": "until the backlog is gone, from ready",
-    }
+    counts = {"Missing": "missing", "Delivered twice": "delivered twice", "In seconds of traffic": "delivered twice, as traffic"}
+    times = {"Until ready": "until ready", "From ready until the backlog is gone": "until the backlog is gone, from ready"}
     rows = [
-        [title, *(median(run.figures[f"{case}, {figure}: {NODE}"]) for figure in columns.values())]
+        [
+            title,
+            *(median(run.figures[f"{case}, {figure}: {NODE}"]) for figure in counts.values()),
+            *(polled_seconds(run.figures[f"{case}, {figure}: {NODE}"], HOST_LOSS_POLL_S) for figure in times.values()),
+        ]
         for title, case in SUCCESSORS.items()
     ]
-    return [table(["Successor and intake log", *columns], rows), origin(run)]
+    return [table(["Successor and intake log", *counts, *times], rows), origin(run)]
 
 
 def order(run: Run) -> list[str]:
-    rows = [
-        [title, *(with_range(run.figures[f"ordered, {groups}: {cores}"]) for cores in ("one core", "two cores"))]
-        for title, groups in GROUPS.items()
-    ]
-    return [table(["Groups", "Hooks per second on one core", "On two cores"], rows), origin(run)]
+    rows = [[title, ratio(run.figures[f"ordered, {groups}: two cores over one core"])] for title, groups in GROUPS.items()]
+    return [table(["Groups", "Rate on two cores over one core"], rows), origin(run)]
 
 
 def backlog_memory(run: Run) -> list[str]:
@@ -169,9 +165,9 @@ def builds(runs: dict[str, Run]) -> list[str]:
 def regions(runs: dict[str, Run]) -> dict[str, list[str]]:
     """The blocks of Markdown in each region."""
     return {
-        **{run.name: latency(curves, run) for curves in (DISK, KAFKA) for run in curves.runs(runs)},
+        **comparisons.regions(runs),
+        **{curves.table: latency(curves, runs) for curves in (DISK, KAFKA)},
         "init": init(runs["init"]),
-        "init-in-memory": init(runs["init-in-memory"]),
         "sharing": sharing(runs["sharing"]),
         "hashing": hashing(runs["hashing"]),
         "modes": modes(runs["modes"]),

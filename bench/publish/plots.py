@@ -1,4 +1,4 @@
-"""Plots ack latency by offered load, with a row for each disk and a column for each percentile."""
+"""Plots the engine beside its peers, and ack latency by offered load."""
 
 import io
 import math
@@ -10,11 +10,14 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator, NullLocator, StrMethodFormatter
 from matplotlib.typing import RcKeyType
 
+from comparisons import ENGINE_CASES, ENGINES
 from curves import NODE, Curves
+from markup import number
 from results import PERCENTILES, Run
 
 # The color, line and marker of the node and of each floor. The colors remain distinct with red-green color blindness.
 LINES = [("#0072b2", "-", "o"), ("#e69f00", "--", "s"), ("#555555", ":", "^")]
+ENGINE_COLORS = ["#0072b2", "#bbbbbb", "#e69f00", "#e69f00"]
 # A fixed salt makes the IDs in the file the same in every run.
 SETTINGS: dict[RcKeyType, object] = {"svg.hashsalt": "ankusa", "svg.fonttype": "none", "font.sans-serif": ["DejaVu Sans"], "font.size": 11}
 NO_METADATA = {"Creator": None, "Date": None, "Format": None, "Type": None}
@@ -43,7 +46,7 @@ def scale(axes: Axes, highest_rate: int) -> None:
 
 
 def by_load(curves: Curves, all_runs: dict[str, Run]) -> str:
-    """Returns an SVG file."""
+    """Returns an SVG file, with a row for each disk and a column for each percentile."""
     runs = curves.runs(all_runs)
     # The default style replaces the settings of the user's matplotlibrc.
     with style.context("default"), matplotlib.rc_context(SETTINGS):
@@ -60,6 +63,27 @@ def by_load(curves: Curves, all_runs: dict[str, Run]) -> str:
         figure.supxlabel("Offered hooks per second")
         figure.supylabel("Latency in ms", x=0.012)
         figure.legend(handles=first.get_lines(), loc="center", bbox_to_anchor=(0.5, 0.91), ncols=len(LINES), frameon=False)
-        svg = io.StringIO()
-        figure.savefig(svg, format="svg", metadata=NO_METADATA)
+        return as_svg(figure)
+
+
+def engines(run: Run) -> str:
+    """Returns an SVG file, with a panel for each size of the hooks and of the groups."""
+    with style.context("default"), matplotlib.rc_context(SETTINGS):
+        figure = Figure(figsize=(9.6, 4.8))
+        figure.subplots_adjust(left=0.11, right=0.98, top=0.82, bottom=0.04, wspace=0.06, hspace=0.3)
+        for case, axes in zip(ENGINE_CASES, figure.subplots(2, 2, sharey=True).flat, strict=True):
+            rates = [case.figure(run, f"{subject}: rate").median for subject in ENGINES]
+            bars = axes.barh(ENGINES, rates, color=ENGINE_COLORS)
+            axes.bar_label(bars, [number(rate) for rate in rates], padding=4)
+            axes.set_title(case.title, fontsize="medium", loc="left")
+            axes.set(xlim=(0, max(rates) * 1.25), ylim=(len(ENGINES) - 0.5, -0.5), xticks=[])
+            axes.tick_params(left=False)
+            axes.spines[["top", "right", "bottom"]].set_visible(False)
+        figure.suptitle(f"Hooks committed per second, on a {run.disk.label}", fontsize="x-large")
+        return as_svg(figure)
+
+
+def as_svg(figure: Figure) -> str:
+    svg = io.StringIO()
+    figure.savefig(svg, format="svg", metadata=NO_METADATA)
     return "".join(f"{line.rstrip()}\n" for line in svg.getvalue().splitlines())

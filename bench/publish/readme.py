@@ -1,5 +1,6 @@
 """The generated region of the README."""
 
+from comparisons import percent
 from markup import median, number, paragraph, table
 from page import describe
 from results import Run
@@ -14,10 +15,11 @@ def row(run: Run, title: str, name: str) -> list[str]:
 
 
 def limit(run: Run, name: str) -> str:
-    """What limited the rate of a mode. The run warns of every limit other than the node's core."""
+    """How busy the core was, and what limited the rate. The run warns of every limit other than the node's core."""
     prefix = f"{name}: "
+    busy = median(percent(run.figures[f"{prefix}busy share of the cores"]))
     causes = [warning.removeprefix(prefix) for warning in run.warnings if warning.startswith(prefix)]
-    return "; ".join(causes) or "the core was saturated"
+    return "; ".join([f"the core was busy for {busy} of the time", *causes])
 
 
 def limits(run: Run) -> list[str]:

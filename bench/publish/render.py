@@ -32,6 +32,7 @@ def files(runs: dict[str, Run]) -> dict[Path, str]:
     return {
         PAGE: fill(PAGE.read_text("utf-8"), page.regions(runs)),
         README: fill(README.read_text("utf-8"), readme.regions(runs)),
+        PAGE.with_suffix("") / "engines.svg": plots.engines(runs["engines"]),
         **{PAGE.with_suffix("") / f"{curves.table}.svg": plots.by_load(curves, runs) for curves in (DISK, KAFKA)},
     }
 

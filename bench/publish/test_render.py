@@ -47,3 +47,7 @@ class Rendering(unittest.TestCase):
     def test_numbers_are_rounded(self) -> None:
         expected = {0: "0", 0.0912: "0.091", 0.2: "0.20", 2: "2.0", 9.96: "10", 78.4: "78", 99.7: "100", 479.2: "479", 12_649: "12,600"}
         self.assertEqual({value: markup.number(value) for value in expected}, expected)
+
+    def test_a_polled_time_has_no_more_digits_than_its_interval(self) -> None:
+        expected = {0.00095: "under 0.5 s", 1.02: "1 s", 2.46: "2.5 s", 24.7: "24 s"}
+        self.assertEqual({value: markup.polled_seconds(Figure(value, "s"), 0.5) for value in expected}, expected)

@@ -212,10 +212,10 @@ mod tests {
         for end in [
             "2027-01-15T08:00:00.007Z",
             "521 ms",
-            "2027-01-15T08:00:00.037Z early failed 503 0 10 -",
-            "2027-01-15T08:00:02.568Z app failed 503 2000 40 -",
-            "2027-01-15T08:00:03.007Z old failed 503 - 5 -",
-            "2027-01-15T08:00:03.607Z app failed 503 1000 39 -",
+            "2027-01-15T08:00:00.037Z early failed 503 0 10",
+            "2027-01-15T08:00:02.568Z app failed 503 2000 40",
+            "2027-01-15T08:00:03.007Z old failed 503 - 5",
+            "2027-01-15T08:00:03.607Z app failed 503 1000 39",
         ] {
             assert!(lines.iter().any(|l| l.ends_with(end)), "{end}\n{shown}");
         }

@@ -200,17 +200,22 @@ fn sample() -> Named {
 }
 
 #[test]
-fn files_of_version_1_are_read_and_written_unchanged() {
+fn files_of_version_1_are_read_and_written_with_one_new_member() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures");
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), LIMITS, vec![batch(sample()), sealing()]);
-    let (store, expected) = (local(dir.path()), all(dir.path()));
+    let (store, mut expected) = (local(dir.path()), all(dir.path()));
     let object = store
         .0
         .join(&seal::list(&store, "", &ALWAYS).unwrap()[0].path);
     let fixture = fs::read(fixtures.join("history-v1.ndjson.zst")).unwrap();
     let text = |bytes: &[u8]| String::from_utf8(zstd::decode_all(bytes).unwrap()).unwrap();
-    assert_eq!(text(&fs::read(&object).unwrap()), text(&fixture));
+    // The fixture lacks the duration of the commit, which is optional.
+    let written = text(&fs::read(&object).unwrap());
+    assert_eq!(written.replace(r#","commit_ms":0"#, ""), text(&fixture));
+    for trace in &mut expected.0 {
+        assert_eq!(trace.commit_ms.take(), trace.sinks.map(|_| 0));
+    }
     let states: Vec<_> = expected.0.iter().map(Trace::final_state).collect();
     assert_eq!(
         states,

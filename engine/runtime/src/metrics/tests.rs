@@ -342,8 +342,15 @@ fn dashboard_and_alert_rules_name_families_that_exist() {
             let word = |c: char| !(c.is_ascii_alphanumeric() || c == '_');
             let rest = &text[at..];
             let name = rest.split(word).next().unwrap_or_default();
-            let family = name.trim_end_matches("_bucket");
-            assert!(known.contains(&family), "{name}");
+            let is_part_of = |metric: &Metric| {
+                let suffix = name.strip_prefix(metric.family().name);
+                matches!(metric.family().kind, Kind::Histogram(_))
+                    && matches!(suffix, Some("_bucket" | "_sum" | "_count"))
+            };
+            assert!(
+                known.contains(&name) || Metric::ALL.iter().any(is_part_of),
+                "{name}"
+            );
             asked += 1;
         }
     }
@@ -353,6 +360,7 @@ fn dashboard_and_alert_rules_name_families_that_exist() {
 #[test]
 fn times_of_a_sink_and_a_core_are_rendered_in_seconds() {
     let registry = registry(false);
+    registry.add_source("default", "payments", ["app"]);
     let sink = registry.source_sink(&crate::names::SinkId::owned("default", "payments", "app"));
     let core = registry.core(1).unwrap();
     core.sink_attempt(sink, DeliveryResult::Retry, 1_500_000);

@@ -88,7 +88,7 @@ pub(super) fn notes(args: &SourceArgs) -> String {
     }
     let waits = facts.reads_replies || about("decisions").or(about("awaited")).is_some();
     if waits && is_http(args) && args.order_by.is_some() {
-        notes += "\nWith --order-by, a request that waits for your handler also waits for the earlier hooks of its\ngroup, so one that fails can make it time out. Give each kind of request a group; see\ndocs/guides/groups.md.\n";
+        notes += "\nWith --order-by, a request that waits for your handler also waits for the earlier hooks of its\ngroup, so one that fails can make it time out. Give each kind of request a group. Decisions\nhave no group, and are sent one at a time. See docs/guides/groups.md.\n";
     }
     if !unrecognized.is_empty() {
         notes += &format!(

@@ -157,17 +157,10 @@ impl KafkaSettings {
         config
     }
 
-    /// The size limit of a request with several records, before compression. The topic's size limit applies to a whole
+    /// The size limit of a request with several records. The topic's size limit applies to a whole
     /// batch, and may be as low as `max_record_bytes`.
-    ///
-    /// One request is in flight, so this size and the round trip limit a core's rate. Without compression it is lower, so
-    /// that a request still ends within its timeout on a slow network.
-    pub(super) fn batch_bytes(&self, compression: Compression) -> u32 {
-        let bytes_max = match compression {
-            Compression::None => 1_000_000,
-            Compression::Lz4 | Compression::Zstd => 3_000_000,
-        };
-        self.max_record_bytes.clamp(1_000, bytes_max)
+    pub(super) fn batch_bytes(&self) -> u32 {
+        self.max_record_bytes.clamp(1_000, 1_000_000)
     }
 
     /// A core's producer. Without idempotence it reports each error at once with its own code. A
@@ -189,7 +182,7 @@ impl KafkaSettings {
         set("message.send.max.retries", "0");
         set("linger.ms", &LINGER_MS.to_string());
         set("max.in.flight.requests.per.connection", "1");
-        set("batch.size", &self.batch_bytes(compression).to_string());
+        set("batch.size", &self.batch_bytes().to_string());
         set("batch.num.messages", &BATCH_RECORDS_MAX.to_string());
         // The client's own thread compresses. It sends a batch plain if that would make it larger.
         set("compression.codec", compression.word());

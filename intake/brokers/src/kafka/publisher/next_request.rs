@@ -34,7 +34,7 @@ impl NextRequest {
     pub(super) fn new(settings: &KafkaSettings) -> NextRequest {
         NextRequest {
             batch: Batch::default(),
-            request_bytes: settings.batch_bytes(settings.compression) as usize,
+            request_bytes: settings.batch_bytes() as usize,
             in_flight: None,
             sent_us: 0,
             stall: StallClock::new(settings.publish_timeout_ms),

@@ -322,21 +322,3 @@ fn a_producer_waits_for_all_in_sync_replicas() {
     let config = settings.producer("core", settings.compression);
     assert_eq!(config.get("acks"), Some("all"));
 }
-
-#[test]
-fn only_a_compressed_request_is_large_and_none_exceeds_the_limit_of_a_record() {
-    use crate::compression::Compression;
-    for (compression, max_record_bytes, expected) in [
-        (Compression::None, 10_000_000, "1000000"),
-        (Compression::Lz4, 10_000_000, "3000000"),
-        (Compression::Zstd, 2_000_000, "2000000"),
-        (Compression::Lz4, 900_000, "900000"),
-    ] {
-        let settings = KafkaSettings {
-            max_record_bytes,
-            ..settings(None)
-        };
-        let config = settings.producer("test", compression);
-        assert_eq!(config.get("batch.size"), Some(expected));
-    }
-}

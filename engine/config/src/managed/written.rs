@@ -321,6 +321,9 @@ mod tests {
             ("redis://u:12?CANARY@cache", REDACTED),
             ("redis://u:12#CANARY@cache", REDACTED),
             ("redis://u:CANARY", REDACTED),
+            ("postgres://u@db;password=CANARY/d", REDACTED),
+            ("postgres://u@db,password=CANARY/d", REDACTED),
+            ("amqp://broker&password=CANARY", REDACTED),
         ] {
             let with = |url: &str| json!({ "sinks": [{ "type": "redis", "url": url }] });
             assert_eq!(redact(&with(url)), with(expected));

@@ -152,7 +152,10 @@ pub(crate) fn shown_url(text: &str) -> Option<String> {
         let url = url::Url::parse(text).ok()?;
         let rest = &url[url::Position::BeforePath..];
         let address = &url[url::Position::BeforeHost..url::Position::AfterPort];
-        (!address.is_empty() && !rest.contains(['@', '#'])).then(|| address.to_owned())
+        // The parser accepts a host such as `db;password=secret`.
+        let is_address = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
+        let is_plain = !address.is_empty() && address.chars().all(is_address);
+        (is_plain && !rest.contains(['@', '#'])).then(|| address.to_owned())
     };
     let addresses = urls.iter().map(address).collect::<Option<Vec<_>>>()?;
     Some(format!("{scheme}://{}/{REDACTED}", addresses.join(",")))

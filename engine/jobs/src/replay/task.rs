@@ -376,10 +376,13 @@ impl<D: Disk> Task<D> {
             job::Kind::Events => "history on disk",
             kind => kind.word(),
         };
-        let replayer = self
-            .replayer
-            .clone()
-            .ok_or_else(|| format!("the {kind} is not configured"))?;
+        let replayer = self.replayer.clone().ok_or_else(|| {
+            let condition = self.selection.condition.as_deref();
+            match condition.and_then(|text| ankusa_routing::Condition::compile(text).err()) {
+                Some(error) => format!("the job's `where` is invalid, so cancel the job: {error}"),
+                None => format!("the {kind} is not configured"),
+            }
+        })?;
         let room = self.room().await?;
         let home = self.core.as_ref().and_then(|core| core.home().ok());
         let sink_names = home.as_ref().map(|home| home.hold_sink_names());

@@ -74,20 +74,35 @@ impl Admin {
         query: &Query<'_>,
     ) -> Result<Reply, Refused> {
         let core = &self.core;
-        let lock = Arc::clone(&self.sources_lock).lock_owned().await;
-        let config = core.config();
-        check_writable(&config)?;
-        let (name, mut settings) = read_body(request, route, names.get(1).copied())?;
-        let tenant = names.first().copied().unwrap_or_default();
-        check_revision(&config, query, SourceId::new(tenant, &name))?;
-        keep_secrets(&config, query, SourceId::new(tenant, &name), &mut settings)?;
-        let (change, mut warnings) = plan(core, &config, route.action, tenant, name, &settings)?;
         let is_forced = match query.get("deliveries") {
             None => false,
             Some("dead_letter") => true,
             Some(_) => return Err(invalid("deliveries")),
         };
-        let affected = self.affected_by(request, &change, &settings).await?;
+        let tenant = names.first().copied().unwrap_or_default();
+        // A node that hangs must not delay the changes of other sources, so the other nodes are asked without the lock.
+        // The change is then planned again, because its source may have changed meanwhile.
+        let mut peers = self.services.membership.shared().is_none().then(Vec::new);
+        let (lock, config, settings, change, mut warnings) = loop {
+            let lock = Arc::clone(&self.sources_lock).lock_owned().await;
+            let config = core.config();
+            check_writable(&config)?;
+            let (name, mut settings) = read_body(request, route, names.get(1).copied())?;
+            check_revision(&config, query, SourceId::new(tenant, &name))?;
+            keep_secrets(&config, query, SourceId::new(tenant, &name), &mut settings)?;
+            let (change, warnings) = plan(core, &config, route.action, tenant, name, &settings)?;
+            if peers.is_some() || !self.affects_sinks(&change, &settings) {
+                break (lock, config, settings, change, warnings);
+            }
+            drop(lock);
+            peers = Some(
+                self.peer_backlogs(request, SourceId::new(tenant, &change.name))
+                    .await?,
+            );
+        };
+        let affected = self
+            .affected_by(&change, &settings, peers.unwrap_or_default())
+            .await?;
         // A deletion is refused while the source has waiting deliveries, unless it is forced. A hidden source is not
         // checked, because the deliveries under its name belong to the source in the file.
         if let (Some(old), None, false) = (&change.old, &change.new, is_forced)

@@ -9,13 +9,12 @@ use ankusa_api::SourceWarning;
 use ankusa_config::managed::ManagedSource;
 use ankusa_fleet::managed::{Change, ChangeError};
 use ankusa_jobs::backlog::{self, Backlog};
-use ankusa_net::types::Request;
 use ankusa_runtime::names::{SinkId, SourceId};
 use ankusa_runtime::text::counted;
-use bytes::Bytes;
 use serde_json::Value;
 
 use super::Admin;
+use super::fleet::backlogs::PeerBacklogs;
 use super::reply::Refused;
 
 /// The keys of a sink that are applied when a hook is accepted.
@@ -59,17 +58,35 @@ fn changed_keys(old: &ManagedSource, settings: &Value) -> BTreeMap<String, Vec<S
 }
 
 impl Admin {
-    /// Counts the hooks that `change` affects. `settings` are those of its new revision.
+    /// Whether `change` removes or alters a sink that can have undelivered hooks. `settings` are those of its new revision.
+    pub(super) fn affects_sinks(&self, change: &Change, settings: &Value) -> bool {
+        // The hooks under the name of a hidden source belong to the source in the file.
+        let is_in_effect = self.core.config().is_managed(&change.tenant, &change.name);
+        let is_kept = |sink: &str| {
+            change
+                .new
+                .iter()
+                .any(|new| new.sink_names().any(|name| name == sink))
+        };
+        change.old.as_deref().is_some_and(|old| {
+            is_in_effect
+                && !(changed_keys(old, settings).is_empty() && old.sink_names().all(is_kept))
+        })
+    }
+
+    /// Counts the hooks that `change` affects, on this node and on `peers`.
     pub(super) async fn affected_by(
         &self,
-        request: &Request<Bytes>,
         change: &Change,
         settings: &Value,
+        peers: Vec<PeerBacklogs>,
     ) -> Result<Affected, Refused> {
         let id = SourceId::new(change.tenant.as_str(), change.name.as_str());
-        // The hooks under the name of a hidden source belong to the source in the file.
-        let is_in_effect = self.core.config().is_managed(id.tenant, id.source);
-        let Some(old) = change.old.as_deref().filter(|_| is_in_effect) else {
+        let Some(old) = change
+            .old
+            .as_deref()
+            .filter(|_| self.affects_sinks(change, settings))
+        else {
             return Ok(Affected::default());
         };
         let position = |sink: &str| {
@@ -82,15 +99,12 @@ impl Admin {
         let is_removed =
             |sink: &str| position(sink).is_none() && old.sink_names().any(|name| name == sink);
         let mut changed = changed_keys(old, settings);
-        if changed.is_empty() && !old.sink_names().any(is_removed) {
-            return Ok(Affected::default());
-        }
         let mut all = backlog::of_node(&self.core)
             .await
             .map_err(ChangeError::from)?;
         all.retain(|own| own.tenant == id.tenant && own.source == id.source);
         let mut affected = Affected::default();
-        for peer in self.peer_backlogs(request, id).await? {
+        for peer in peers {
             let Some(sinks) = peer.sinks else {
                 affected.uncounted.push(peer.node);
                 continue;

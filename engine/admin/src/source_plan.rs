@@ -59,9 +59,15 @@ pub(super) async fn plan(
         None => Action::SourceCreate,
     };
     let (change, mut warnings) = managed::plan(core, &config, action, tenant, name, &settings)?;
+    let mut peers = Vec::new();
+    if admin.affects_sinks(&change, &settings) {
+        peers = admin
+            .peer_backlogs(request, SourceId::new(tenant, &change.name))
+            .await?;
+    }
     warnings.extend(
         admin
-            .affected_by(request, &change, &settings)
+            .affected_by(&change, &settings, peers)
             .await?
             .warnings(),
     );

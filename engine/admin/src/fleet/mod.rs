@@ -6,7 +6,7 @@
 //! one node only, which then waits for its peers to apply it.
 
 mod ask;
-mod backlogs;
+pub(super) mod backlogs;
 mod erase;
 mod events;
 mod merge;

@@ -303,6 +303,36 @@ fn a_change_of_a_source_counts_the_hooks_of_every_node_and_names_one_that_is_dow
 }
 
 #[test]
+#[ignore = "slow: second tier"]
+fn changes_of_several_sources_wait_together_for_a_node_that_hangs() {
+    let fleet = Fleet::new(200);
+    let [a, b] = fleet.pair();
+    let mut settings = source(&fleet.sink);
+    let lists =
+        ["t1", "t2", "t3", "t4", "t5"].map(|tenant| format!("/v1/tenants/{tenant}/sources"));
+    for list in &lists {
+        assert_eq!(a.order("POST", list, &settings).0, 201);
+    }
+    b.signal("-STOP");
+    settings["sinks"][0]["transform"] = "[body]".into();
+    // One after the other, the waits for node b would exceed the timeout of a request.
+    std::thread::scope(|scope| {
+        for list in &lists {
+            scope.spawn(|| {
+                let (status, changed) = a.order("PUT", &format!("{}/pay", *list), &settings);
+                assert_eq!(status, 200, "{changed}");
+                assert!(
+                    changed["warnings"]
+                        .to_string()
+                        .contains("node b does not answer"),
+                    "{changed}"
+                );
+            });
+        }
+    });
+}
+
+#[test]
 fn the_audit_trail_of_a_fleet_has_the_rows_of_every_node() {
     let fleet = Fleet::new(200);
     let [a, mut b] = fleet.pair();

@@ -353,10 +353,13 @@ pub(super) fn plan(
             |old| old.revision + 1,
         );
         let (source, findings) = ManagedSource::read(tenant, &name, revision, settings)?;
-        if let Some(placeholder) = findings.placeholders().next() {
-            return Err(placeholder.into());
+        if let Some(fault) = findings
+            .placeholders()
+            .chain(findings.failing_expressions())
+            .next()
+        {
+            return Err(fault.into());
         }
-        findings.check_expressions()?;
         source.check_deciders(old.as_deref())?;
         let source = Arc::new(source);
         managed::validate(&source, config)?;

@@ -397,6 +397,9 @@ pub(crate) fn load_row(config: &Config, key: &[u8], row: &[u8]) {
             for error in findings.placeholders() {
                 tracing::warn!(tenant, source = name, %error, "a managed source has a placeholder as its secret; replace it");
             }
+            for error in findings.failing_expressions() {
+                tracing::error!(tenant, source = name, %error, "a managed source has an invalid expression; correct it");
+            }
             config.managed.set(key.to_string(), Some(Arc::new(source)));
         }
         // Refusing to start would leave no way to replace the source.

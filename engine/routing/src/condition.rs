@@ -3,7 +3,7 @@
 use ankusa_config::delivery::SuccessRule;
 use ankusa_config::reply::DecisionRule;
 use ankusa_config::routing::RoutingConfig;
-use ankusa_syntax::expression::{Expression, SyntaxError};
+use ankusa_syntax::expression::{EvalError, Expression, SyntaxError};
 use ankusa_syntax::field_scan::FieldSet;
 use ankusa_wal::Envelope;
 use futures_lite::future::block_on;
@@ -99,7 +99,8 @@ impl Condition {
     }
 }
 
-/// Evaluates `decisions`. A request that cannot be read is an event, which is retried.
+/// Evaluates `decisions`. A request that cannot be read is an event, which is retried. If the expression is
+/// invalid, every request is a decision, because the node's own success could approve what the handler would decline.
 pub async fn is_decision<F: Future<Output = ()>>(
     rule: &DecisionRule,
     request: Request<'_>,
@@ -108,7 +109,13 @@ pub async fn is_decision<F: Future<Output = ()>>(
     let request = request.or_query();
     let mut body = Body::new(&request, &rule.fields);
     let value = request.evaluate(&rule.expression, &mut body, None, &pause);
-    value.await.is_ok_and(|value| value.is_true())
+    match value.await {
+        Ok(value) => value.is_true(),
+        Err(error) => matches!(
+            error,
+            RoutingError::Evaluation(EvalError::InvalidExpression(_))
+        ),
+    }
 }
 
 /// Evaluates `success_when`. `is_cut` says that `body` is only the start of the response's body.

@@ -137,13 +137,12 @@ fn may_hide_value(error: &RoutingError) -> bool {
     use MissingKey::{ExpansionLimit, InvalidGzip, TooDeep, UnsupportedEncoding};
     matches!(
         error,
-        RoutingError::Evaluation(EvalError::InputTooLarge | EvalError::OutOfFuel)
-            | RoutingError::Body(
-                Unreadable::LargeForm
-                    | Unreadable::Missing(
-                        ExpansionLimit | InvalidGzip | TooDeep | UnsupportedEncoding
-                    )
-            )
+        RoutingError::Evaluation(
+            EvalError::InputTooLarge | EvalError::OutOfFuel | EvalError::InvalidExpression(_)
+        ) | RoutingError::Body(
+            Unreadable::LargeForm
+                | Unreadable::Missing(ExpansionLimit | InvalidGzip | TooDeep | UnsupportedEncoding)
+        )
     )
 }
 

@@ -572,3 +572,17 @@ fn scans_that_nobody_takes_are_dropped_at_the_limit() {
         assert_eq!(kept, Vec::from_iter(count - expected..count));
     }
 }
+
+#[test]
+fn an_invalid_path_of_an_index_loads_and_may_hide_a_value() {
+    let mut settings = source(json!({ "json": "type" }), json!({}));
+    settings["index"] = json!({ "customer": "body.b, body.a ~ 'x';" });
+    let config = load(&settings).unwrap();
+    let values =
+        Reading::new(&config, request(JSON, br#"{"a":"1","b":"2"}"#)).field_values("customer");
+    assert_eq!(values[0], Ok(GroupKey::new("2")));
+    assert!(
+        matches!(values[1..], [Err(RoutingError::Evaluation(_))]),
+        "{values:?}"
+    );
+}

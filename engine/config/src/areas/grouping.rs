@@ -94,8 +94,11 @@ pub(super) fn read_indexed_fields(source: &Reader<'_>, has_type: bool) -> Vec<(S
         };
         let mut paths = Vec::from_iter(text.split(',').map(str::trim));
         // A comma within an expression leaves a bracket or a string open.
-        let is_valid = |path: &&str| Expression::compile_key(path).is_ok();
-        if paths.len() == 1 || !paths.iter().all(is_valid) {
+        let is_whole = |path: &&str| {
+            let error = Expression::compile_key(path).err();
+            error.is_none_or(|error| error.is_missed_by_parser())
+        };
+        if paths.len() == 1 || !paths.iter().all(is_whole) {
             paths = vec![text.as_str()];
         }
         forbid(&index, name, paths.len() > 4, "has more than 4 paths");

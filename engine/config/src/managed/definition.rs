@@ -102,15 +102,12 @@ impl Findings {
         })
     }
 
-    /// Fails for an invalid expression that does not keep a stored source from loading.
-    pub fn check_expressions(&self) -> Result<(), InvalidSource> {
-        match self.values.failing_expressions.borrow().first() {
-            Some(warning) => {
-                let key = self.key(&warning.path).unwrap_or_default();
-                Err(InvalidSource::new(key, warning.text.clone()))
-            }
-            None => Ok(()),
-        }
+    /// The invalid expressions that do not keep a stored source from loading. A request is refused for them.
+    pub fn failing_expressions(&self) -> Vec<InvalidSource> {
+        let failing = self.values.failing_expressions.borrow();
+        Vec::from_iter(failing.iter().map(|warning| {
+            InvalidSource::new(self.key(&warning.path).unwrap_or_default(), &warning.text)
+        }))
     }
 
     /// The warnings and notes that the source would get in the configuration file, each after its key.

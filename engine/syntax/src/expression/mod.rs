@@ -85,6 +85,9 @@ pub enum EvalError {
     ResultTooLarge,
     #[error("the result contains {0}, which JSON cannot represent")]
     NotJson(&'static str),
+    /// The expression is [`Expression::failing`], so the error says nothing about the input.
+    #[error("{0}")]
+    InvalidExpression(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -251,7 +254,7 @@ impl Expression {
         mut read: impl FnMut(&Input, &mut InputBudget) -> Result<Value, E>,
     ) -> Result<Value, E> {
         if let Some(failure) = &self.failure {
-            return Err(EvalError::Failed(failure.to_string()).into());
+            return Err(EvalError::InvalidExpression(failure.to_string()).into());
         }
         let mut budget = InputBudget(DATA_BYTES_MAX);
         let mut inputs = SmallVec::<Value, 4>::new();

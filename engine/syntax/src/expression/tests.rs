@@ -468,7 +468,7 @@ fn text_that_cannot_be_read_after_a_string_is_not_dropped() {
         assert!(error.to_string().contains(message), "{text}: {error}");
         assert!(error.is_missed_by_parser(), "{text}");
         let result = Expression::failing(&text, &error).evaluate(|_, _| Ok(Value::UNDEFINED));
-        assert_eq!(result, Err(EvalError::Failed(error.to_string())));
+        assert_eq!(result, Err(EvalError::InvalidExpression(error.to_string())));
     }
     let error = Expression::compile("body.a && body.b").unwrap_err();
     assert!(!error.is_missed_by_parser());

@@ -210,3 +210,11 @@ fn a_filter_with_unreadable_text_after_a_string_fails_the_check_but_not_the_star
     replay_dead(&node, 1);
     assert_received(&sink, "out", &[&own]);
 }
+
+#[test]
+fn with_an_invalid_rule_for_decisions_only_the_handler_answers() {
+    let sink = Sink::start(500);
+    let keys = r#"decisions: "body.type == 'ask';", reply_timeout_ms: 10s"#;
+    let node = start(&sink, &[http_sink(&sink, "handler", keys)]);
+    assert_eq!(post_raw(&node, "pay", "", br#"{"type":"ask"}"#).0, 500);
+}

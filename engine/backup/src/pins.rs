@@ -63,11 +63,13 @@ pub(crate) fn ask(
         } else {
             match store.backup_source().await {
                 Ok((mut source, pin)) => {
-                    // The copy also includes the hooks that became durable during the checkpoint, so count them in
-                    // `next_seq`. If the shard then stays idle, later backups reuse this value, and would never report
-                    // those hooks as included.
+                    // The copy also includes the records that became durable during the checkpoint. If the shard then
+                    // stays idle, later backups reuse these marks. With the older values, they would never report those
+                    // hooks as included, and the intake log would not be trimmed.
                     if store.applied_lsn() == source.durable_lsn {
-                        source.marks.next_seq = store.state().next_seq();
+                        let state = store.state();
+                        source.marks.next_seq = state.next_seq();
+                        source.marks.offset = state.meta().offset;
                     }
                     Answer::Source(Box::new(source), pins.get(&core).hold(pin))
                 }

@@ -408,11 +408,14 @@ fn a_purge_or_a_replay_by_a_filter_counts_a_mismatch_apart_and_leaves_it() {
     node.until_is("/v1/dlq", "/total", 2);
     for kind in ["dlq", "events", "archive"] {
         let request = json!({ "kind": kind, "source": "pay", "dry_run": true });
-        let count = node.until_some("both hooks", || {
+        // Each core archives its own hooks, so either hook can be the first in the archive.
+        let counts = node.until_some("both hooks", || {
             let count = node.order("POST", "/v1/replays", &request).1;
-            (count["mismatches"] == 1).then_some(count)
+            let counts =
+                ["matched", "mismatches", "skipped"].map(|key| count[key].as_u64().unwrap_or(0));
+            (counts.iter().sum::<u64>() >= 2).then_some(counts)
         });
-        assert_eq!([&count["matched"], &count["skipped"]], [1, 0], "{kind}");
+        assert_eq!(counts, [1, 1, 0], "{kind}");
     }
     let note = "leaves out 1 mismatch;";
     expect(&node, "replay start --dry-run", 0, &[note, "1 dead letter"]);

@@ -47,7 +47,7 @@ def changed_files(commit: str) -> list[str]:
 
 def select(is_full: bool, only: str | None, changed: list[str]) -> list[Part]:
     def is_in_tier(part: Part) -> bool:
-        if is_full or part.tier is Tier.DEFAULT:
+        if is_full or part.tier is Tier.DEFAULT or (part.is_due and succeeds(*part.is_due)):
             return True
         has_changed = any(re.match(f"{part.paths}|{EVERY_PART}", file) for file in changed)
         return part.tier is Tier.SECOND and (bool(only) or has_changed)

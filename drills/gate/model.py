@@ -8,7 +8,7 @@ from enum import Enum, auto
 class Tier(Enum):
     DEFAULT = auto()
     SECOND = auto()  # Runs with --full or --only, or if one of its paths has changed.
-    LONG = auto()  # Runs only with --full.
+    LONG = auto()  # Runs with --full, or if it is due.
 
 
 class Permit(Enum):
@@ -70,6 +70,8 @@ class Part:
     permits: Sequence[Permit] = ()
     # A regular expression that matches the start of a changed file's path.
     paths: str = ""
+    # A command. If it succeeds, the part runs in every tier.
+    is_due: Sequence[str] = ()
     on_epoll: bool = False
     # --resume repeats a long part after a change of the manual only if this is set.
     reads_manual: bool = False

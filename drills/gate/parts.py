@@ -69,6 +69,7 @@ BACKGROUND = Lane([
     Part("sim, tests", DEFAULT, tests=Tests("simulation")),
     Part("tests, slow", DEFAULT, tests=Tests("ankusa_.*", marks=[Mark.SLOW])),
     Part("sim, fleet, short", DEFAULT, "ANKUSA_FLEET_SEEDS=40 run_tests", FLEET_SEEDS),
+    Part("rustdoc", DEFAULT, 'rust_lint env RUSTDOCFLAGS="-D warnings" drills/cargo doc --no-deps --lib'),
     Part("sim, fleet", SECOND, "ANKUSA_FLEET_SEEDS=${ANKUSA_FLEET_SEEDS:-200} run_tests", FLEET_SEEDS, paths=PRODUCT),
     # The tests of drills/sim run the first 60 and 40 of these 100 seeds.
     Part("sim", SECOND, f"{DRILLS} sim --from {SEED + 60} --seeds 40", paths=PRODUCT),
@@ -271,12 +272,10 @@ LAST = Lane([
     Part("install, hosts", LONG, f"drills/packages/install hosts {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
     Part("install, image", LONG, f"drills/packages/install image {BINARY}", needs="sudo podman runc jq", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("first use", LONG, "drills/manual/first-use --root target/first-use",
+    Part("first use", LONG, "drills/manual/first-use --root target/first-use", is_due=["drills/manual/first-use", "--is-due"],
          needs="sudo debootstrap iproute2 mount", needs_build=False, permits=[Permit.MOUNTS, Permit.INSTALLING, Permit.DEBIAN_AMD64], reads_manual=True),
     Part("release files", LONG, "release_files", needs="sudo helm dpkg-dev podman runc", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
     # These analyze all dependencies again.
-    Part("rustdoc", SECOND, 'rust_lint env RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --lib --features ankusa-engine/mutations,ankusa-recovery/mutations',
-         paths="(engine|wal|net|intake|recovery)/.*src/"),
     Part("clippy lints, all targets", SECOND, "rust_lint drills/cargo clippy --all-targets -- -D warnings",
          paths=r"[^/]*/(examples|benches)/.*\.rs"),
     Part("peers of the benchmarks", SECOND,

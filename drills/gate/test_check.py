@@ -42,7 +42,8 @@ class Gate(unittest.TestCase):
         for installer in ("bin/apt-get", "bin/micromamba", "bin/rustup", "target/python/bin/pip", "drills/kafka"):
             self.stub(installer, f"echo {installer} >>calls")
         (self.root / "drills/servers").mkdir()
-        for script in ("check", "servers/tools"):
+        (self.root / "drills/manual").mkdir()
+        for script in ("check", "servers/tools", "manual/first-use"):
             shutil.copy(Path(__file__).parents[1] / script, self.root / "drills" / script)
         shutil.copytree(Path(__file__).parent, self.root / "drills/gate")
         (self.root / "calls").touch()
@@ -73,6 +74,25 @@ class Gate(unittest.TestCase):
 
     def test_a_selection_without_parts_fails(self) -> None:
         self.assertIn("no part matches", self.check(64, "--only", "mistyped"))
+
+    def test_first_use_is_in_the_default_gate_after_a_change_of_the_readme_or_the_toolchain(self) -> None:
+        def git(*arguments: str) -> str:
+            return subprocess.check_output(["git", "-c", "user.name=test", "-c", "user.email=test", *arguments], cwd=self.root, text=True)
+
+        def is_selected_after(name: str, text: str) -> bool:
+            (self.root / name).write_text(text)
+            git("add", name, "Cargo.toml")
+            git("commit", "--quiet", "--message", name)
+            return "first use" in self.check(0, "--list").splitlines()
+
+        git("init", "--quiet")
+        self.assertTrue(is_selected_after("README.md", "first"))
+        record = f'README.md = {git("rev-parse", "HEAD:README.md")}rust-version = "1.100"\n'
+        self.assertFalse(is_selected_after("drills/manual/first-use.passed", record))
+        self.assertTrue(is_selected_after("README.md", "second"))
+        self.assertFalse(is_selected_after("README.md", "first"))
+        self.assertFalse(is_selected_after("Cargo.toml", 'rust-version = "1.100"\nedition = "2024"\n'))
+        self.assertTrue(is_selected_after("Cargo.toml", 'rust-version = "1.101"\n'))
 
     def test_every_filter_needs_a_test_that_runs(self) -> None:
         part, most = "tests without the ring", "http1::a web::a restart::a dead_letters_are_listed"

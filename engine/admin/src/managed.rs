@@ -353,11 +353,7 @@ pub(super) fn plan(
             |old| old.revision + 1,
         );
         let (source, findings) = ManagedSource::read(tenant, &name, revision, settings)?;
-        if let Some(fault) = findings
-            .placeholders()
-            .chain(findings.failing_expressions())
-            .next()
-        {
+        if let Some(fault) = findings.placeholders().chain(findings.tolerated()).next() {
             return Err(fault.into());
         }
         source.check_deciders(old.as_deref())?;

@@ -1,5 +1,5 @@
 //! Settings with which anyone could pass a verification, such as a placeholder in place of a secret, or with
-//! which the wrong handler could approve a request. Invalid expressions that a stored source can have count too. Pure.
+//! which the wrong handler could approve a request. The tolerated faults, such as an invalid expression, count too. Pure.
 //!
 //! Such a setting is an error for `check-config`, and for the reload that would introduce it, because
 //! the operator can then correct it while the old configuration stays in effect. At a start it is only a warning, so that
@@ -59,13 +59,13 @@ pub(super) fn find(config: &Config, values: &Values, env: &Env) -> Vec<UnsafeSet
             warning,
         })
     });
-    let failing = values.failing_expressions.borrow();
-    let expressions = failing.iter().map(|warning| UnsafeSetting {
-        key: with_sink_name(&warning.path, values),
+    let tolerated = values.tolerated.borrow();
+    let tolerated = tolerated.iter().map(|fault| UnsafeSetting {
+        key: with_sink_name(&fault.warning.path, values),
         placeholders: Vec::new(),
-        warning: warning.clone(),
+        warning: fault.warning.clone(),
     });
-    let of_sources = open_sources.chain(rivals).chain(expressions);
+    let of_sources = open_sources.chain(rivals).chain(tolerated);
     placeholders.chain(of_sources).collect()
 }
 

@@ -23,6 +23,14 @@ pub struct Found {
     pub place: Place,
 }
 
+/// A fault that a file or a stored source can already have. It stops no start, but a check, a reload and the API refuse it.
+#[derive(Debug)]
+pub struct Tolerated {
+    pub warning: crate::Warning,
+    /// The value is an invalid expression, and every evaluation of it fails.
+    is_expression: bool,
+}
+
 /// The values that were set, and the defaults of `providers::defaults`, by concrete path.
 #[derive(Debug, Default)]
 pub struct Values {
@@ -41,8 +49,7 @@ pub struct Values {
     pub with_one_query: std::collections::BTreeSet<String>,
     /// By the path of a source, the names of its [`rivals`](crate::providers::deciders::rivals).
     pub rival_deciders: BTreeMap<String, [String; 2]>,
-    /// The invalid expressions that do not stop a start. Every evaluation of them fails.
-    pub failing_expressions: RefCell<Vec<crate::Warning>>,
+    pub tolerated: RefCell<Vec<Tolerated>>,
     /// The values come from the API, so they must not name files.
     pub is_managed: bool,
     /// From the [`Env`](crate::Env).
@@ -197,7 +204,24 @@ impl<'a> Reader<'a> {
         self.values.fault(path, place, fault);
     }
 
-    /// Compiles the expression of the key `name`. See [`Values::failing_expressions`] for the errors that it lets pass.
+    /// Records a [`Tolerated`] fault of the key `name`.
+    pub(super) fn tolerate(&self, name: &str, text: String) {
+        self.add_tolerated(name, text, false);
+    }
+
+    fn add_tolerated(&self, name: &str, text: String, is_expression: bool) {
+        let path = table::join(&self.path, name);
+        let mut tolerated = self.values.tolerated.borrow_mut();
+        if tolerated.iter().all(|known| known.warning.path != path) {
+            let place = self.values.place(&path);
+            tolerated.push(Tolerated {
+                warning: crate::Warning { path, place, text },
+                is_expression,
+            });
+        }
+    }
+
+    /// Compiles the expression of the key `name`. An error that the parser misses is [`Tolerated`].
     pub fn expression(
         &self,
         name: &str,
@@ -208,19 +232,19 @@ impl<'a> Reader<'a> {
             if !error.is_missed_by_parser() {
                 return Err(error);
             }
-            let path = table::join(&self.path, name);
-            let mut failing = self.values.failing_expressions.borrow_mut();
-            if failing.iter().all(|known| known.path != path) {
-                failing.push(crate::Warning {
-                    place: self.values.place(&path),
-                    path,
-                    text: format!(
-                        "{error}. Until that is corrected, the expression fails for every hook"
-                    ),
-                });
-            }
+            let effect = "Until that is corrected, the expression fails for every hook";
+            self.add_tolerated(name, format!("{error}. {effect}"), true);
             Ok(Expression::failing(text, &error))
         })
+    }
+
+    /// The keys below this path whose expressions are invalid, among those that have been read.
+    pub(super) fn invalid_expressions(&self) -> Box<[String]> {
+        let prefix = format!("{}.", self.path);
+        let tolerated = self.values.tolerated.borrow();
+        let invalid = tolerated.iter().filter(|fault| fault.is_expression);
+        let keys = invalid.filter_map(|fault| fault.warning.path.strip_prefix(&prefix));
+        keys.map(String::from).collect()
     }
 
     fn data(&self, name: &str) -> Option<Data> {

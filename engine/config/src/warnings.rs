@@ -122,8 +122,8 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         ),
         None => {}
     }
-    for failing in values.failing_expressions.borrow().iter() {
-        warn(failing.path.clone(), failing.text.clone());
+    for fault in values.tolerated.borrow().iter() {
+        warn(fault.warning.path.clone(), fault.warning.text.clone());
     }
     // In the reference, `tenant_path` shares a source of the default tenant among all tenants.
     let expects_sharing = c.compat == Compat::Reference && c.http.routing == Routing::TenantPath;

@@ -397,8 +397,8 @@ pub(crate) fn load_row(config: &Config, key: &[u8], row: &[u8]) {
             for error in findings.placeholders() {
                 tracing::warn!(tenant, source = name, %error, "a managed source has a placeholder as its secret; replace it");
             }
-            for error in findings.failing_expressions() {
-                tracing::error!(tenant, source = name, %error, "a managed source has an invalid expression; correct it");
+            for error in findings.tolerated() {
+                tracing::error!(tenant, source = name, %error, "a managed source has an invalid setting; correct it");
             }
             config.managed.set(key.to_string(), Some(Arc::new(source)));
         }

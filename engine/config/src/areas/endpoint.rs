@@ -314,13 +314,18 @@ impl SuccessResponse {
         verify: &VerifyConfig,
         verify_is_faulty: bool,
     ) -> Option<SuccessResponse> {
-        let body = r
-            .text_opt("body")
-            .map(|text| response_template::parse(&text));
-        let signs_anything = (body.iter().flatten())
-            .any(|part| matches!(part, ResponsePart::Hmac(field) if !may_sign(verify, field)));
-        let why = "{hmac:...} needs a field that an HMAC signature covers; otherwise anyone could obtain signatures";
-        forbid(r, "body", signs_anything && !verify_is_faulty, why);
+        let body = r.text_opt("body").map(|text| {
+            let parts = response_template::parse(&text);
+            let signs_anything = (parts.iter())
+                .any(|part| matches!(part, ResponsePart::Hmac(field) if !may_sign(verify, field)));
+            if !signs_anything || verify_is_faulty {
+                return parts;
+            }
+            let why = "{hmac:...} needs a field that an HMAC signature covers; otherwise anyone could obtain signatures. \
+                Until that is corrected, the body is sent as it is written";
+            r.tolerate("body", why.into());
+            vec![ResponsePart::Literal(text)]
+        });
         r.present().then(|| SuccessResponse {
             status: read_status(r),
             content_type: r.text_opt("content_type"),

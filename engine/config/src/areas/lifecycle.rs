@@ -46,11 +46,12 @@ pub struct LifecycleConfig {
 
 impl LifecycleConfig {
     pub fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> LifecycleConfig {
-        let source = SourceConfig {
+        let mut source = SourceConfig {
             tenant: TENANT.into(),
             routing: read_routing(r),
             ..SourceConfig::read_deliveries(r, SOURCE, dispatch, &mut Default::default())
         };
+        source.invalid_expressions = r.invalid_expressions();
         LifecycleConfig {
             source,
             problem_delay_ms: r.int("problem_delay_ms"),
@@ -136,5 +137,6 @@ fn read_routing(r: &Reader<'_>) -> Option<Arc<RoutingConfig>> {
         .problems
         .borrow_mut()
         .extend(values.problems.take());
+    (r.values.tolerated.borrow_mut()).extend(values.tolerated.take());
     routing
 }

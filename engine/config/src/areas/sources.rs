@@ -117,6 +117,8 @@ pub struct SourceConfig {
     pub sender: String,
     /// Why the source can verify no request, if its settings would let anyone pass.
     pub closed: Option<String>,
+    /// The keys whose expressions are invalid but let the node start, such as `sinks[0].when`.
+    pub invalid_expressions: Box<[String]>,
     /// `dedupe.on_mismatch: ignore`.
     pub ignores_mismatch: bool,
     pub expect_every_ms: Option<u64>,
@@ -228,6 +230,8 @@ impl SourceConfig {
             allow_from: super::endpoint::read_allow_from(r),
             methods: super::endpoint::read_methods(r),
             backfill: BackfillConfig::read(r).map(Arc::new),
+            // IMPORTANT: this comes last, when every expression has been read.
+            invalid_expressions: r.invalid_expressions(),
             ..source
         }
     }

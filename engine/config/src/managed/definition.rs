@@ -102,10 +102,11 @@ impl Findings {
         })
     }
 
-    /// The invalid expressions that do not keep a stored source from loading. A request is refused for them.
-    pub fn failing_expressions(&self) -> Vec<InvalidSource> {
-        let failing = self.values.failing_expressions.borrow();
-        Vec::from_iter(failing.iter().map(|warning| {
+    /// The faults that do not keep a stored source from loading, such as an invalid expression. A request is refused for them.
+    pub fn tolerated(&self) -> Vec<InvalidSource> {
+        let tolerated = self.values.tolerated.borrow();
+        let warnings = tolerated.iter().map(|fault| &fault.warning);
+        Vec::from_iter(warnings.map(|warning| {
             InvalidSource::new(self.key(&warning.path).unwrap_or_default(), &warning.text)
         }))
     }

@@ -118,3 +118,10 @@ fn only_a_signed_field_of_a_verified_request_is_signed() {
     edit(&node, "json:token", "query:token");
     expect(&node, "check-config", 78, &["response.body", "signatures"]);
 }
+
+#[test]
+fn a_node_starts_with_a_field_that_it_may_not_sign_and_sends_the_body_as_it_is() {
+    let node = start("verify: none, response: { body: '{hmac:json:id}' }");
+    assert_eq!(answer(&node, "", "", br#"{"id":"a"}"#), "{hmac:json:id}");
+    expect(&node, "check-config", 78, &["response.body", "signatures"]);
+}

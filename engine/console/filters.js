@@ -51,7 +51,7 @@ const PLACEHOLDERS = {
 const FIXED_SUGGESTIONS = {
   since: AGES,
   until: AGES,
-  status: ["4xx", "5xx", "timeout", "connect", "tls", "mismatch", "cancelled"],
+  status: ["4xx", "5xx", "timeout", "connect", "tls", "filter", "mismatch", "cancelled"],
 };
 
 /** @param {string} name */

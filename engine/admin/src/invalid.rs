@@ -21,7 +21,7 @@ pub(super) fn invalid(key: &str) -> Refused {
             "milliseconds since 1970 or an RFC 3339 time; only for the kind dlq"
         }
         "status" => {
-            "an HTTP error status (404), a class (5xx), a cause (timeout), cancelled, mismatch or unknown; only for dead letters and events"
+            "an HTTP error status (404), a class (5xx), a cause (timeout), filter, cancelled, mismatch or unknown; only for dead letters and events"
         }
         "reason" => &[Kind::Dlq, Kind::Quarantine]
             .map(|kind| format!("for {}: {}", kind.word(), kind.reasons().join(", ")))

@@ -340,7 +340,8 @@ async function previews(id, deliveries) {
   const { sinks } = await get(path("hooks", id, "preview"));
   /** @param {Api["SinkPreview"]} sink */
   const view = async (sink) => {
-    const title = [sink.sink, " ", badge(sink.transform_error ? "failed" : sink.matches ? "matches" : "skipped")];
+    const hasFailed = sink.filter_error || sink.transform_error;
+    const title = [sink.sink, " ", badge(hasFailed ? "failed" : sink.matches ? "matches" : "skipped")];
     const errors = [sink.filter_error, sink.transform_error, sink.key_error].filter(Boolean).join(" ");
     if (sink.body_base64 === null) {
       const cause = errors || `The sink's ${sink.skipped_by} excludes this hook.`;

@@ -170,6 +170,7 @@ codes! {
     DedupeMismatch = "dedupe_mismatch", Source, Own, Loss;
     DedupeUrlChanges = "dedupe_url_changes", Source, Never, Harmless;
     DeliveryLoop = "delivery_loop", Source, General, Gap(Refused);
+    ExpressionInvalid = "expression_invalid", Source, General, Harmless;
     GroupMissing = "group_missing", Source, General, Harmless;
     // This code must raise no alert. Its word begins with `hooks_` because the general rule `AnkusaProblem` ignores
     // that prefix, also in the older versions of the rule that users have installed.

@@ -72,15 +72,16 @@ impl Decision {
         }
     }
 
-    /// Lets a request without an event type pass the `events` of the sink that must answer it. Requests such as
-    /// Slack's commands have no type, so no list could name them.
+    /// For a request that `sink` must answer. If it has no event type, it passes the `events` of that sink, and no
+    /// other's. Requests such as Slack's commands have no type, so no list could name them.
     pub fn pass_to_decider(&mut self, config: &RoutingConfig, sink: usize) {
-        let lacks_type = |error: &RoutingError| {
+        let lacks_type = |(of, error): &mut (usize, RoutingError)| {
             matches!(error, RoutingError::EventType(Unreadable::Missing(_)))
-                && !when_reads_event(&config.sinks[sink])
+                && !when_reads_event(&config.sinks[*of])
         };
-        self.errors
-            .retain(|(of, error)| *of != sink || !lacks_type(error));
+        for (of, _) in self.errors.extract_if(.., lacks_type) {
+            self.skipped.0 |= u64::from(of != sink) << of;
+        }
     }
 
     /// The names of the sinks that do not receive the hook.

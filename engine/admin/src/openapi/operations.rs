@@ -238,7 +238,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "delivered_since" | "delivered_until") => (time, "For events: an inclusive bound on the time of a successful delivery, to `sink` or to any sink."),
         (_, "died_since") => (time, "For `dlq`: the first `died_at`."),
         (_, "died_until") => (time, "For dead letters: the last `died_at`."),
-        (_, "status") => (json!({ "type": ["integer", "string"] }), "The last failure of a dead letter: a status (404), a class (5xx), a cause (timeout), cancelled, mismatch or unknown."),
+        (_, "status") => (json!({ "type": ["integer", "string"] }), "The last failure of a dead letter: a status (404), a class (5xx), a cause (timeout), filter, cancelled, mismatch or unknown."),
         (A::ReplayStart, "reason") => (string, "For `dlq` and `quarantine`."),
         (_, "reason") | (A::ReplayStart, "id") => (string, ""),
         (_, "id") => (string, "Hook ids, separated by commas."),

@@ -24,7 +24,7 @@ pub(super) fn stored_whole(
         },
     ) = counts.unsplit.since(since_ms)?;
     let text = format!(
-        "Batches that source {} stored whole: {count}. Each is delivered as one hook, regardless of filters on its body, or becomes a dead letter. The latest could not be split: {cause}.",
+        "Batches that source {} stored whole: {count}. Each is delivered as one hook, or becomes a dead letter at a sink with a filter or a transform. The latest could not be split: {cause}.",
         names.full_name()
     );
     let source_options = names.name_options();
@@ -76,7 +76,7 @@ pub(super) fn invalid_lines(
 ) -> Option<Problem> {
     let (count, Unsplit { hook, cause, .. }) = counts.rests.since(since_ms)?;
     let text = format!(
-        "Batches of source {} with invalid lines: {count}. The invalid lines of each form one hook, which is delivered regardless of filters on its body, or becomes a dead letter. In the latest, {cause}.",
+        "Batches of source {} with invalid lines: {count}. The invalid lines of each form one hook, which is delivered, or becomes a dead letter at a sink with a filter or a transform. In the latest, {cause}.",
         names.full_name()
     );
     let advice = Advice::new()

@@ -13,12 +13,7 @@ use ankusa_runtime::names::SourceId;
 
 pub(super) fn of_source(source: &Source) -> Option<Problem> {
     let (why, names) = (source.as_written().closed.as_ref()?, source.id());
-    let advice: Advice = match source.is_managed() {
-        true => "Correct the source in the console or with `ankusa source apply`.".into(),
-        false => Advice::new()
-            .run("Correct the source, and reload", "ankusa reload")
-            .step("If you correct a variable in the node's environment, restart the node instead."),
-    };
+    let advice = correct(source);
     let advice = match source.as_written().on_verify_failure {
         OnVerifyFailure::Reject => advice.step(super::traffic::RESEND),
         OnVerifyFailure::Quarantine => advice.then(super::quarantine::release(names)),
@@ -33,6 +28,16 @@ pub(super) fn of_source(source: &Source) -> Option<Problem> {
         ),
         advice,
     ))
+}
+
+/// How to change the settings of `source`.
+pub(super) fn correct(source: &Source) -> Advice {
+    match source.is_managed() {
+        true => "Correct the source in the console or with `ankusa source apply`.".into(),
+        false => Advice::new()
+            .run("Correct the source, and reload", "ankusa reload")
+            .step("If you correct a variable in the node's environment, restart the node instead."),
+    }
 }
 
 /// The problem of a managed sink that `egress.managed_allow` forbids.

@@ -23,6 +23,7 @@ const ERROR_SHOWN_MS: u64 = 24 * 3_600_000;
 
 pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: &mut Set) {
     let since_ms = now_ms.saturating_sub(ERROR_SHOWN_MS);
+    found.extend(super::expressions::of_lifecycle(config));
     for key in config.managed.locked() {
         yield_if_due(host).await;
         found.extend(super::closed::of_locked(&key));
@@ -31,6 +32,7 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
         yield_if_due(host).await;
         let names = source.id();
         found.extend(super::closed::of_source(&source));
+        found.extend(super::expressions::of_source(&source));
         found.extend(dropped_query(&source, since_ms));
         found.extend(missing_key(&source, since_ms));
         found.extend(super::mismatches::unwanted(&source, since_ms));
@@ -210,7 +212,10 @@ fn errors(names: SinkId<&str>, counts: &FilterCounts, now_ms: u64) -> Option<Pro
                 "Try the filter on such a hook",
                 format!("ankusa sink test {options} --id ID"),
             )
-            .step("Correct the filter or the source's split, reload, and replay the sink's dead letters."),
+            .run(
+                "Correct the filter, or the source's event_type or split. Reload, and replay the dead letters",
+                format!("ankusa replay start {options} --status filter"),
+            ),
         )
     })
 }

@@ -17,6 +17,7 @@ mod closed;
 mod counts;
 mod credentials;
 mod drops;
+mod expressions;
 mod filters;
 pub(super) mod findings;
 mod fleet;

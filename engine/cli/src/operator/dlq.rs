@@ -1,6 +1,7 @@
 //! `dlq list | causes | purge`.
 
 use ankusa_api::{DeadLetter, DeadLetterCause, DeadLetterCauses, DeadLetterPurge, Names};
+use ankusa_delivery::dispatch::AttemptCause;
 use ankusa_runtime::eprintln;
 use ankusa_runtime::names::name_options;
 use ankusa_runtime::text::counted;
@@ -169,6 +170,10 @@ fn causes(context: &mut Context<'_>, names: Names, format: Format) -> Result<(),
             .is_none_or(|decisions| decisions < group.count)
         {
             lines.push(command("replay start", ""));
+        }
+        if group.status == AttemptCause::Filter.to_string() {
+            lines.push("A replay sends only those that the filter matches now. Review the others, and delete:".into());
+            lines.push(command("dlq purge", ""));
         }
         if let Some(decisions @ 1..) = group.decisions {
             lines.push(format!(

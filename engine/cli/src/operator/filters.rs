@@ -49,7 +49,7 @@ pub(crate) struct DeadFilter {
     /// Filter by sink
     #[arg(long, value_parser = sink_name)]
     sink: Option<String>,
-    /// Filter by the last failure: a status (404), a class (5xx), a cause (timeout), cancelled, mismatch or unknown
+    /// Filter by the last failure: a status (404), a class (5xx), a cause (timeout), filter, cancelled, mismatch or unknown
     #[arg(long, value_parser = status)]
     status: Option<Value>,
 }
@@ -320,7 +320,7 @@ fn status(text: &str) -> Result<Value, &'static str> {
         Some(StatusFilter::Status(status)) => Ok(status.into()),
         Some(filter) => Ok(filter.to_string().into()),
         None => Err(
-            "expected an HTTP error status (404), a class (5xx), a cause (timeout, connect, tls), cancelled, mismatch or unknown",
+            "expected an HTTP error status (404), a class (5xx), a cause (timeout, connect, tls), filter, cancelled, mismatch or unknown",
         ),
     }
 }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ankusa_routing::order::Round;
+use ankusa_wal::format::filter_mark;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Seq, SinkNo, State};
 
@@ -126,6 +127,8 @@ impl Watched {
         for (seq, sink) in &self.0 {
             match state.row_of(*seq, *sink).map(|row| state.row(row).state) {
                 Some(RowState::Due { .. }) => {}
+                // A filter has held it back, which says nothing about the consumer.
+                Some(RowState::Failed { reason, .. }) if reason == filter_mark::DEAD_REASON => {}
                 Some(RowState::Failed { .. }) => (died, ended) = (died + 1, ended + 1),
                 _ => ended += 1,
             }

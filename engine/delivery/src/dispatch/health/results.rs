@@ -112,6 +112,8 @@ impl Results {
         let failure = match result {
             Attempted::Delivered => return self.note_success(is_retry),
             Attempted::Unsent { .. } => return,
+            // The consumer has got no request, and `status` has a problem of its own for a filter.
+            Attempted::Failed(failure) if failure.cause == AttemptCause::Filter => return,
             Attempted::Failed(failure) => failure,
         };
         // Only first attempts and permanent failures count, so that the retries of one bad hook

@@ -1,6 +1,7 @@
 //! A filter that cannot be evaluated neither skips a hook nor lets it through.
 
 use super::*;
+use crate::reload::problem;
 use crate::routing::batches::{bodies, start_with};
 
 const ACME: &str = r#"when: "body.customer == 'acme'""#;
@@ -173,16 +174,52 @@ fn without_a_wal_the_request_gets_503() {
 }
 
 #[test]
-fn a_decision_without_a_type_still_reaches_the_sink_that_answers_it() {
+fn a_decision_without_a_type_passes_only_the_events_of_the_sink_that_answers_it() {
     let sink = Sink::start(200);
     let keys = "events: [paid], decisions: body.command, reply_timeout_ms: 10s";
-    let node = start(&sink, &[http_sink(&sink, "handler", keys)]);
+    let sinks = [("audit", "events: [paid]"), ("handler", keys), ("all", "")];
+    let node = start(
+        &sink,
+        &sinks.map(|(name, keys)| http_sink(&sink, name, keys)),
+    );
     assert_eq!(
         post_raw(&node, "pay", "", br#"{"command":"/deploy"}"#).0,
         200
     );
-    until_finished(&node);
-    assert_eq!(requests(&sink, "handler").len(), 1);
+    until_dead(&node, 0);
+    assert_eq!(
+        sinks.map(|(name, _)| requests(&sink, name).len()),
+        [0, 1, 1]
+    );
+}
+
+#[test]
+fn such_hooks_leave_half_of_the_quota_to_the_others() {
+    let sink = Sink::start(200);
+    let quota = "rate_limits: { default: { max_queue: 10 } }\n";
+    let node = start_with(&sink, quota, "verify: none", FRAGILE);
+    for stored in 1..=5 {
+        node.post("pay", &json!({ "customer": [stored] }));
+        until_dead(&node, stored);
+    }
+    assert_eq!(post_raw(&node, "pay", "", br#"{"customer":[6]}"#).0, 503);
+    let wanted = node.post("pay", &json!({ "customer": { "name": "acme" } }));
+    until_dead(&node, 5);
+    assert_received(&sink, "out", &[&wanted]);
+}
+
+#[test]
+fn such_dead_letters_do_not_pause_a_replay() {
+    let sink = Sink::start(422);
+    let node = start(&sink, &[http_sink(&sink, "out", FRAGILE)]);
+    for n in 0..100 {
+        node.post("pay", &json!({ "customer": [n] }));
+    }
+    node.post("pay", &json!({ "customer": { "name": "acme" } }));
+    until_dead(&node, 101);
+    assert!(problem(&node, "sink_rejecting").is_null());
+    sink.status.store(200, Ordering::SeqCst);
+    replay_dead(&node, 100);
 }
 
 #[test]
@@ -207,6 +244,7 @@ fn a_filter_with_unreadable_text_after_a_string_fails_the_check_but_not_the_star
     assert_received(&sink, "out", &[]);
     edit(&node, CUT, CORRECTED);
     node.reload();
+    assert!(problem(&node, "expression_invalid").is_null());
     replay_dead(&node, 1);
     assert_received(&sink, "out", &[&own]);
 }
@@ -217,4 +255,25 @@ fn with_an_invalid_rule_for_decisions_only_the_handler_answers() {
     let keys = r#"decisions: "body.type == 'ask';", reply_timeout_ms: 10s"#;
     let node = start(&sink, &[http_sink(&sink, "handler", keys)]);
     assert_eq!(post_raw(&node, "pay", "", br#"{"type":"ask"}"#).0, 500);
+}
+
+#[test]
+fn the_status_names_each_invalid_expression_of_a_source_and_of_the_lifecycle_sinks() {
+    let sink = Sink::start(200);
+    let valid = http_sink(&sink, "valid", ACME);
+    for key in ["when", "transform", "decisions", "success_when"] {
+        let mut keys = format!(r#"{key}: "body.a == 'x';""#);
+        if key == "decisions" {
+            keys += ", reply_timeout_ms: 10s";
+        }
+        let node = start(&sink, &[valid.clone(), http_sink(&sink, "out", &keys)]);
+        let found = problem(&node, "expression_invalid");
+        let named = format!("source pay fail for every hook: sinks[1].{key}.");
+        assert!(found.to_string().contains(&named), "{found}");
+    }
+    let settings = r#"lifecycle: { sinks: [{ type: log, when: "body.type == 'x';" }] }"#;
+    let node = start_with(&sink, &format!("{settings}\n"), "verify: none", ACME);
+    let found = problem(&node, "expression_invalid");
+    let named = "lifecycle fail for every event: sinks[0].when.";
+    assert!(found.to_string().contains(named), "{found}");
 }

@@ -91,6 +91,27 @@ fn the_elements_of_a_batch_are_kept_too() {
 }
 
 #[test]
+fn concurrent_batches_with_a_query_wait_for_their_common_elements() {
+    let sink = Sink::start(200);
+    let node = start(&sink, "", "provider: gocardless, split: true");
+    for round in 0..10 {
+        let events = |numbers: &[u32]| {
+            let events = numbers
+                .iter()
+                .map(|n| json!({ "id": format!("{round}-{n}") }));
+            json!({ "events": Value::from_iter(events) })
+        };
+        let batches = [[0, 1, 2, 3], [3, 2, 1, 0], [4, 5, 2, 0]].map(|numbers| events(&numbers));
+        std::thread::scope(|scope| {
+            for batch in &batches {
+                scope.spawn(|| post(&node, "?shop=eu", batch));
+            }
+        });
+    }
+    assert_eq!(outcome(&node, &sink), [60, 0]);
+}
+
+#[test]
 fn per_url_and_an_unsigned_key_deliver_each_copy() {
     for keys in [
         "provider: stripe, dedupe: { per_url: true }",

@@ -66,6 +66,16 @@ pub(super) enum IfBusy {
 }
 
 impl<D: Disk> Ingest<D> {
+    /// The bare key of a hook with the key `dedupe`, if it needs one.
+    pub(super) fn bare_key(&self, hook: &NewHook, dedupe: &Dedupe) -> Option<Dedupe> {
+        let UrlCheck::BareKey(key) = &dedupe.url else {
+            return None;
+        };
+        // For a request without a body, such as a GET, the query is the event itself, so it needs no bare key.
+        let has_body = hook.source.endpoint.query_as_body(&hook.request).is_none();
+        has_body.then(|| self.hashed(&hook.source, (**key).clone(), dedupe.ttl_s))
+    }
+
     /// Claims the bare key of a hook that needs one. Call it before the claim of the hook's own key, `dedupe`. Returns
     /// the mismatch if the event is known only under another query.
     pub(super) async fn claim_bare_key(
@@ -74,14 +84,9 @@ impl<D: Disk> Ingest<D> {
         dedupe: &Dedupe,
         if_busy: IfBusy,
     ) -> Result<Option<Mismatch>, NotStored> {
-        let UrlCheck::BareKey(key) = &dedupe.url else {
+        let Some(bare) = self.bare_key(hook, dedupe) else {
             return Ok(None);
         };
-        // For a request without a body, such as a GET, the query is the event itself, so it needs no bare key.
-        if hook.source.endpoint.query_as_body(&hook.request).is_some() {
-            return Ok(None);
-        }
-        let bare = self.hashed(&hook.source, (**key).clone(), dedupe.ttl_s);
         let claimed = self.claim_as(hook, &bare, element_id::alias(hook.id), if_busy);
         let original = match claimed.await {
             Ok(claim) => {

@@ -108,6 +108,14 @@ impl Entry<'_> {
             state: State::Unasked,
         }
     }
+
+    /// Whether its claim was refused because another request is committing the key.
+    fn is_pending(&self) -> bool {
+        matches!(
+            self.state,
+            State::Refused(NotStored::Unavailable(Outcome::DedupePending))
+        )
+    }
 }
 
 /// What is to be done with a candidate.
@@ -187,7 +195,10 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// If the request has a query that needs it, claims each element's *bare key*, the key that it would have without
-    /// the query. It waits for a busy key only for the first element. A later element with a busy key is refused.
+    /// the query.
+    ///
+    /// IMPORTANT: while it waits for a busy key, it holds only keys with lower hashes, or two batches could wait for each
+    /// other.
     async fn claim_bare_keys(&self, entries: &mut [Entry<'_>], holders: &Holders) {
         let mut asked = HashSet::<KeyHash, RandomState>::default();
         let mut wanted = Vec::from_iter(entries.iter_mut().filter(|entry| {
@@ -197,14 +208,30 @@ impl<D: Disk> Ingest<D> {
                     && asked.insert(dedupe.hash)
             })
         }));
-        let Some((first, later)) = wanted.split_first_mut() else {
-            return;
-        };
-        self.claim_bare_key_of(first, IfBusy::Wait).await;
-        for chunk in later.chunks_mut(MESSAGES_MAX) {
-            self.until_uncongested().await;
-            let claims = chunk.iter_mut();
-            join_all(claims.map(|entry| self.claim_bare_key_of(entry, IfBusy::Refuse))).await;
+        wanted.sort_by_cached_key(|entry| {
+            let Candidate { hook, prepared, .. } = &entry.candidate;
+            Some(self.bare_key(hook, prepared.dedupe.as_ref()?)?.hash)
+        });
+        let mut left = &mut wanted[..];
+        while let Some((first, later)) = left.split_first_mut() {
+            self.claim_bare_key_of(first, IfBusy::Wait).await;
+            for chunk in later.chunks_mut(MESSAGES_MAX) {
+                self.until_uncongested().await;
+                let claims = chunk.iter_mut();
+                join_all(claims.map(|entry| self.claim_bare_key_of(entry, IfBusy::Refuse))).await;
+            }
+            // If the wait was in vain, as it is for a key of another node, the batch will be refused anyway.
+            let busy = later.iter().position(|entry| entry.is_pending());
+            let Some(busy) = busy.filter(|_| !first.is_pending()) else {
+                return;
+            };
+            left = &mut later[busy..];
+            for Entry { candidate, state } in left.iter_mut().map(|entry| &mut **entry) {
+                *state = State::Unasked;
+                if let Some(tags) = &mut candidate.hook.tags {
+                    tags.bare_key = None;
+                }
+            }
         }
     }
 

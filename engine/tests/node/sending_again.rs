@@ -213,3 +213,44 @@ mod with_old_release {
         }
     }
 }
+
+/// A node whose sinks `a`, `b` and `c` have each rejected `hooks` hooks, and now accept all.
+fn with_three_sinks(hooks: u64) -> Site {
+    let sink = Sink::start(422);
+    let sinks = ["a", "b", "c"].map(|name| {
+        let url = format!("http://{}/{name}", sink.address);
+        format!("{{ name: {name}, type: http, url: '{url}', allow_unsigned: true }}")
+    });
+    let source = format!("  shop: {{ {OPEN}, sinks: [{}] }}\n", sinks.join(", "));
+    let node = Node::start_as(sink.address, &[], SETTINGS, &source);
+    for n in 0..hooks {
+        node.post("shop", &json!({ "n": n }));
+    }
+    node.until_is("/v1/dlq", "/total", 3 * hooks);
+    sink.status.store(200, Ordering::SeqCst);
+    sink.seen.lock().unwrap().clear();
+    Site { node, sink }
+}
+
+#[test]
+fn the_rate_of_a_replay_counts_each_dead_letter_of_a_hook() {
+    for rate in [15, 20] {
+        let (site, began) = (with_three_sinks(11), std::time::Instant::now());
+        let command = format!("replay start --rate {rate} --yes --wait");
+        expect(&site.node, &command, 0, &[]);
+        assert!(began.elapsed().as_millis() >= 30_000 / rate - 100);
+    }
+}
+
+#[test]
+fn a_sink_with_a_backlog_does_not_hold_up_the_replay_to_the_others() {
+    let site = with_three_sinks(60);
+    edit(&site.node, "name: c,", "name: c, rate: 0.5,");
+    site.node.reload();
+    for _ in 0..500 {
+        site.node.post("shop", &json!({}));
+    }
+    expect(&site.node, "replay start --yes", 0, &[]);
+    site.node
+        .until("the replay to a and b", || site.received().len() >= 2 * 60);
+}

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use ankusa_api::{DryRun, Replay, Replays};
-use ankusa_jobs::replay::{RATE_AUTO, restored};
+use ankusa_jobs::replay::{Pause, RATE_AUTO, restored};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::text::counted;
 use clap::{Args, Subcommand};
@@ -361,6 +361,12 @@ fn print(context: &mut Context<'_>, job: &Response<Replay>, format: Format) -> R
     if job.incomplete {
         eprintln!(
             "warning: the job could not examine every hook; `ankusa hook list` with the same filters, or with --state unknown, says why"
+        );
+    }
+    if job.reason.as_deref() == Some(Pause::KeepsDying.word()) {
+        eprintln!(
+            "note: the oldest hooks go first, and most have become dead letters again; `ankusa dlq causes` shows where. \
+             Repair that sink and resume the job, or cancel it and leave those hooks out with --sink, --status or --since"
         );
     }
     if job.duplicates > 0 {

@@ -137,7 +137,7 @@ fn has_unstarted(shard: &Shard<NodeDisk>, ids: &[HookId]) -> bool {
     rows.any(|row| {
         !dispatch.keeps_order(row.sink)
             && (state.hook(row.slot))
-                .is_some_and(|hook| dispatch.is_about_to_start(hook.seq, row.sink))
+                .is_some_and(|hook| dispatch.is_about_to_start(hook.seq, row.sink, ids.len()))
     })
 }
 

@@ -50,6 +50,8 @@ struct Turn {
     upcoming: Option<Vec<HookId>>,
     /// The last hook that the current round grants. `None` while the part has no share of a round.
     until: Option<HookId>,
+    /// How many of the part's offered letters the round has counted, and the part has not sent yet.
+    counted: usize,
     /// Whether the last step stored the hooks of a split request, in a job with `RATE_AUTO`. The next step then waits
     /// until the sinks can take more.
     has_sent_batch: bool,
@@ -231,15 +233,15 @@ impl<D: Disk> Task<D> {
             return self.poll_interval(ROUND_POLL);
         }
         self.turn.has_sent_batch = false;
-        // A split request counts as one hook in a round, but can store many. The others are added to the round, so that
-        // they count against the rate before the part sends another such request.
-        if let Some(Used {
-            elements: elements @ 1..,
-            ..
-        }) = self.try_step(part, limit).await
-        {
-            self.rounds()
-                .inspect(|rounds| rounds.add_to_round(self.id.0, elements));
+        let used = self.try_step(part, limit).await.unwrap_or_default();
+        // A step can send more than the round has counted: a split request stores many hooks, and the last hook of an
+        // offer can have further dead letters. Those are added to the round, so that they count against the rate.
+        let counted = (used.hooks - used.elements).min(self.turn.counted);
+        self.turn.counted -= counted;
+        if let Some(rounds) = self.rounds().filter(|_| used.hooks > counted) {
+            rounds.add_to_round(self.id.0, used.hooks - counted);
+        }
+        if used.elements > 0 {
             if part.per_second == RATE_AUTO {
                 // Keep `turn.until`, so that the part sends the rest of its share without a new round. Otherwise the
                 // job would stall. At an ordered sink, the later hooks that other parts have sent in this round wait
@@ -263,7 +265,7 @@ impl<D: Disk> Task<D> {
         }
         let is_behind = match per_second {
             RATE_AUTO => self.has_saturated_sink(),
-            _ => self.has_unstarted_row(),
+            _ => self.has_unstarted_row(pace::round_hooks_max(per_second)),
         };
         let (now_ms, poll) = (now_us / 1000, self.poll_interval(ROUND_POLL));
         let Some(rounds) = self.rounds().filter(|_| !is_behind) else {
@@ -273,6 +275,7 @@ impl<D: Disk> Task<D> {
         match rounds.offer(self.id.0, self.shard.id, upcoming, now_ms, size) {
             Grant::Until(id) => {
                 self.turn.until = Some(id);
+                self.turn.counted = upcoming.partition_point(|own| *own <= id);
                 Duration::ZERO
             }
             Grant::NotYet(last) => {
@@ -312,10 +315,10 @@ impl<D: Disk> Task<D> {
         })
     }
 
-    fn has_unstarted_row(&self) -> bool {
+    fn has_unstarted_row(&self, round_rows: usize) -> bool {
         let mut rows = self.watched.newest_first();
         !self.has_waited_enough()
-            && rows.any(|(seq, sink)| self.shard.dispatch.is_about_to_start(seq, sink))
+            && rows.any(|(seq, sink)| self.shard.dispatch.is_about_to_start(seq, sink, round_rows))
     }
 
     /// Returns how many hooks the next step may store, so that room remains for new hooks. `usize::MAX` means no limit.

@@ -69,8 +69,10 @@ impl Replay {
         let planned = size(self.round)?;
         let offered = running.iter().flat_map(|part| &part.offer).copied();
         let mut ids = Vec::from_iter(offered.filter(|id| *id <= known));
-        let hooks = planned.clamp(1, ids.len());
-        let (_, until, _) = ids.select_nth_unstable(hooks - 1);
+        let least = planned.clamp(1, ids.len());
+        let (_, until, later) = ids.select_nth_unstable(least - 1);
+        // A hook is offered once for each of its dead letters, and is granted with all of them.
+        let hooks = least + later.iter().filter(|id| *id == until).count();
         for part in running {
             if part.offer[0] <= *until {
                 part.offer.clear();
@@ -151,7 +153,7 @@ impl Replays {
         grant.map_or(Grant::NotYet(replay.round), Grant::Until)
     }
 
-    /// Counts the further elements of the batches that a part has sent, so that they delay the next round.
+    /// Counts what a part has sent beyond its offer, such as the elements of a batch, so that it delays the next round.
     pub fn add_to_round(&self, id: u64, hooks: usize) {
         if let Some(replay) = lock(&self.all).get_mut(&id) {
             replay.round.hooks += hooks;

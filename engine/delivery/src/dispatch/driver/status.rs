@@ -87,10 +87,14 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 
     /// Whether a row waits only because its consumer is busy. It does not if the sink is paused or failing, or if its
-    /// consumers fetch their hooks.
-    pub fn is_about_to_start(&self, seq: Seq, sink: SinkNo) -> bool {
+    /// consumers fetch their hooks. Nor does it if the sink has a backlog besides the `own_rows` that the caller has
+    /// queued, because a job that waited for that would hold up its other sinks.
+    pub fn is_about_to_start(&self, seq: Seq, sink: SinkNo, own_rows: usize) -> bool {
+        const OTHER_ROWS_MAX: usize = 100;
         let scheduler = self.inner.scheduler.borrow();
+        let (ready, _) = scheduler.sink_load(sink);
         matches!(scheduler.sink(sink), LaneState::Live(lane) if !lane.paused)
+            && ready as usize <= own_rows + OTHER_ROWS_MAX
             && scheduler.breaker(sink) == BreakerState::Closed
             && scheduler.paused_until_ms(sink).is_none()
             && scheduler.demand(sink).is_none()

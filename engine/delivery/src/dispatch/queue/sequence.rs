@@ -11,8 +11,8 @@
 //! 1. It is *unread* until the caller has read its hook and found its group.
 //! 2. With `debounce`, it waits in the group's *burst*. When the group has been quiet for long
 //!    enough, the newest hook of the burst goes on, and supersedes the others.
-//! 3. It waits in the group's *chain*. Without `ordered`, a hook that has no group skips this stage, and a row that has
-//!    failed is superseded by a newer one.
+//! 3. It waits in the group's *chain*. Without `ordered`, a hook that has no group skips this stage. A newer hook then
+//!    also supersedes a row that has failed, and one of an earlier burst that still waits.
 //!
 //! Invariant: only the *head* of a chain, its first row, is in the scheduler. The next row follows when the head has
 //! ended. A group can have hooks on several shards, so the module `shared_order` also decides when a head may go.
@@ -76,6 +76,8 @@ struct Burst {
 struct Chain {
     head: Seq,
     waiting: BTreeSet<Seq>,
+    /// The hook of the last burst that has joined `waiting`.
+    debounced: Option<(HookId, Seq)>,
 }
 
 /// The waiting rows of one sink on one shard.
@@ -288,8 +290,12 @@ impl Sequence {
                 }
                 return;
             }
-            let waiting = BTreeSet::new();
-            self.chains.insert(key, Chain { head: seq, waiting });
+            let chain = Chain {
+                head: seq,
+                waiting: BTreeSet::new(),
+                debounced: None,
+            };
+            self.chains.insert(key, chain);
         }
         self.steps.push_back(Step::Deliver(seq));
     }
@@ -317,10 +323,26 @@ impl Sequence {
                 // in between could deliver an older hook after the newest.
                 self.steps
                     .extend(hooks.iter().map(|(_, old)| Step::Supersede(*old, newest)));
+                self.supersede_earlier_burst(&key, newest, seq);
                 self.pass(seq, key);
             }
         }
         self.steps.pop_front()
+    }
+
+    /// Lets the hook of a burst take the place of that of the previous burst, if that still waits behind the head.
+    /// Otherwise a consumer that is slower than the bursts would fall further and further behind.
+    fn supersede_earlier_burst(&mut self, key: &Key, id: HookId, seq: Seq) {
+        let Some(chain) = self.chains.get_mut(key).filter(|_| !self.rules.is_ordered) else {
+            return;
+        };
+        if let Some((earlier_id, earlier)) = chain.debounced.replace((id, seq))
+            && earlier_id < id
+            && chain.waiting.remove(&earlier)
+        {
+            self.members.remove(&earlier);
+            self.steps.push_back(Step::Supersede(earlier, id));
+        }
     }
 
     /// Prepares a waiting row to be cancelled. It leaves its burst, so that it supersedes nothing,
@@ -343,6 +365,13 @@ impl Sequence {
             if self.rules.blocks {
                 self.pass(seq, key);
             }
+        }
+        if let Some(chain) = self
+            .members
+            .get(&seq)
+            .and_then(|key| self.chains.get_mut(key))
+        {
+            chain.debounced.take_if(|(_, own)| *own == seq);
         }
         !self.blocked.contains(&seq)
     }
@@ -490,6 +519,26 @@ mod tests {
         assert_eq!(s.last_follower(Seq(1)), Some(Seq(3)));
         s.end(Seq(1), false);
         assert_eq!(steps(s, 10), [Deliver(Seq(2))]);
+    }
+
+    #[test]
+    fn behind_a_slow_delivery_only_the_newest_burst_and_the_resent_hooks_wait() {
+        let s = &mut Sequence::new(DEBOUNCED);
+        arrive(s, 1, "a", 0);
+        assert_eq!(steps(s, 10), [Deliver(Seq(1))]);
+        s.add(Seq(2), false);
+        s.place(Seq(2), id(2), GroupKey::new("a"), 10);
+        arrive(s, 3, "a", 10);
+        let review = Step::Review(Seq(1));
+        assert_eq!(steps(s, 20), [review, review]);
+        arrive(s, 4, "a", 20);
+        assert_eq!(steps(s, 30), [Supersede(Seq(3), id(4)), review]);
+        for (ended, next) in [(1, 2), (2, 4)] {
+            s.end(Seq(ended), false);
+            assert_eq!(steps(s, 30), [Deliver(Seq(next))]);
+        }
+        arrive(s, 5, "a", 30);
+        assert_eq!(steps(s, 40), [Step::Review(Seq(4))], "4 is in flight");
     }
 
     #[test]

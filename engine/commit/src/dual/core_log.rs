@@ -27,8 +27,8 @@ use super::quota::Lease;
 use super::shard_log::ShardLog;
 use crate::claims::ClaimStore;
 use crate::dual::LogObserver;
-use crate::group::IntakeRefusal;
 use crate::group::driver::{Admitted, LogAnswer};
+use crate::group::{IntakeRefusal, OutageShare};
 
 /// The interval between timer checks.
 pub(crate) const TICK: Duration = Duration::from_millis(20);
@@ -170,19 +170,22 @@ impl CoreLog {
         Ok(Admitted { is_probe })
     }
 
-    /// Admits a hook of a source with `on_intake_down: keep`, although the breaker has refused it. Half of each
-    /// pending limit stays free for the hooks that arrive when the log returns.
-    pub(super) fn admit_to_carry(&self, bytes: u64) -> Result<Admitted, IntakeRefusal> {
+    /// Admits a hook of a source with `on_intake_down: keep`, although the breaker has refused it.
+    pub(super) fn admit_to_carry(
+        &self,
+        bytes: u64,
+        share: OutageShare,
+    ) -> Result<Admitted, IntakeRefusal> {
         let node = &self.parts.node;
         // Another process has taken over the node ID, so this one could never complete the commit.
         if node.overlap.is_superseded() {
             return Err(IntakeRefusal::Breaker);
         }
-        if !self.lease.take_within_half(&node.limits, bytes) {
+        if !self.lease.take_within(&node.limits, bytes, share) {
             ankusa_limits::log_limited!(
                 warn,
                 Duration::from_secs(60),
-                "a hook with `on_intake_down: keep` is not stored: half of an intake.pending limit is in use"
+                "a hook with `on_intake_down: keep` is not stored: its share of an intake.pending limit is in use"
             );
             return Err(IntakeRefusal::Backlog);
         }

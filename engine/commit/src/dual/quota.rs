@@ -8,6 +8,8 @@ use std::cell::{Cell, OnceCell};
 
 use ankusa_limits::budget::{Amount, Budget};
 
+use crate::group::OutageShare;
+
 /// The limits on pending records and their bytes.
 #[derive(Debug)]
 pub struct PendingLimits(Budget);
@@ -39,10 +41,10 @@ impl Lease {
         fits
     }
 
-    /// Like [`Lease::take`], but fails if the node would then use more than half of either limit. This is for the
+    /// Like [`Lease::take`], but fails if the node would then use more than the `share` of either limit. This is for the
     /// hooks that `on_intake_down: keep` stores during an outage, which must leave room for those that arrive when
     /// the log returns.
-    pub(super) fn take_within_half(&self, of: &PendingLimits, bytes: u64) -> bool {
+    pub(super) fn take_within(&self, of: &PendingLimits, bytes: u64, share: OutageShare) -> bool {
         // Take first and check afterwards. If two cores checked first, both could see room for one more record and
         // take it.
         if !self.take(of, bytes) {
@@ -50,7 +52,11 @@ impl Lease {
         }
         let used = of.0.used();
         let limit = of.0.limit();
-        let fits = used.count <= limit.count / 2 && used.bytes <= limit.bytes / 2;
+        let divisor = match share {
+            OutageShare::Half => 2,
+            OutageShare::Eighth => 8,
+        };
+        let fits = used.count <= limit.count / divisor && used.bytes <= limit.bytes / divisor;
         if !fits {
             self.give(of, 1, bytes);
         }
@@ -96,13 +102,16 @@ mod tests {
     }
 
     #[test]
-    fn all_cores_share_one_half_of_each_limit() {
+    fn all_cores_share_one_half_of_each_limit_of_which_retried_hooks_get_a_quarter() {
         for (bytes, expected) in [(1, 25_000), (1 << 20, 128)] {
             let of = PendingLimits::new(50_000, 256 << 20, 4);
             let leases: [Lease; 4] = Default::default();
             let turns = || leases.iter().cycle().take(60_000);
-            let kept = turns().filter(|lease| lease.take_within_half(&of, bytes));
-            assert_eq!(kept.count(), expected);
+            let retried =
+                turns().filter(|lease| lease.take_within(&of, bytes, OutageShare::Eighth));
+            assert_eq!(retried.count(), expected / 4);
+            let kept = turns().filter(|lease| lease.take_within(&of, bytes, OutageShare::Half));
+            assert_eq!(kept.count(), expected - expected / 4);
             let new = turns().filter(|lease| lease.take(&of, bytes));
             assert_eq!(new.count(), expected);
         }

@@ -144,9 +144,9 @@ impl<D: Disk> Commit<D> {
             Some(log) => {
                 let exact = || exact_bytes(item.as_ref());
                 let admitted = match log.admit(bytes, &exact) {
-                    Err(IntakeRefusal::Breaker) if item.is_kept_in_outage() => {
+                    Err(IntakeRefusal::Breaker) if let Some(share) = item.outage_share() => {
                         is_carried = true;
-                        log.admit_to_carry(bytes)
+                        log.admit_to_carry(bytes, share)
                     }
                     other => other,
                 };

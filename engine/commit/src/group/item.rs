@@ -41,6 +41,15 @@ pub enum StoredState {
     },
 }
 
+/// How much of the pending limits may be in use if a hook is to be kept during an outage of the intake log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutageShare {
+    /// The other half stays free for the hooks that arrive when the log returns.
+    Half,
+    /// For a hook whose provider retries, so that it leaves room for those whose providers do not.
+    Eighth,
+}
+
 /// A hook during its commit. It is one allocation, shared by the commit task and the request handler.
 pub trait Item {
     /// Calls `f` with the hook's fields and body, for encoding.
@@ -55,9 +64,9 @@ pub trait Item {
         true
     }
 
-    /// Whether to store and carry the hook while the breaker is open, as `on_intake_down: keep` does.
-    fn is_kept_in_outage(&self) -> bool {
-        false
+    /// `Some` if the hook is to be stored and carried while the breaker is open, as `on_intake_down: keep` does.
+    fn outage_share(&self) -> Option<OutageShare> {
+        None
     }
 
     /// Whether a background job, such as a release from quarantine, has submitted the hook, and not a request. A

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use ankusa_intake::{Class, Failure, PermanentAbout, SinksOf, write_sinks};
 use ankusa_wal::{HookId, LogOffset, Record, Seq, SinkNo, State};
 
-use super::{Carried, InFlight, LogOutcome, Open};
+use super::{Carried, InFlight, LogOutcome, Open, OutageShare};
 use crate::claims::{Attached, CarriedClaim};
 
 /// The log half of a shard's commit in `dual` mode.
@@ -20,7 +20,7 @@ pub trait LogHalf {
 
     /// Admits a hook that the breaker has refused, to be carried without a first publish. This is for
     /// `on_intake_down: keep`.
-    fn admit_to_carry(&self, bytes: usize) -> Result<Admitted, IntakeRefusal>;
+    fn admit_to_carry(&self, bytes: usize, share: OutageShare) -> Result<Admitted, IntakeRefusal>;
 
     /// Reverses the admission of a hook that could not be queued.
     fn unadmit(&self, bytes: usize, admitted: Admitted);

@@ -43,7 +43,7 @@ use ankusa_limits::budget::{Amount, Lease};
 use ankusa_wal::{LogOffset, Lsn, Outcome, Seq, planted};
 pub use driver::{Commit, GroupLimits, IntakeRefusal, Listener, LogAnswer, LogHalf, NotTaken};
 pub(crate) use item::{Carried, Carry, InFlight, LogOutcome, Open};
-pub use item::{Item, StoredState, Verdict};
+pub use item::{Item, OutageShare, StoredState, Verdict};
 use join::{BUILDING, Entry, Group, Half, abandon_if_late, free, join};
 
 /// The limits of one shard's commit queue.

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use ankusa_commit::claims::{Claim, ClaimStore, Committing, KeyHash};
-use ankusa_commit::group::{Item, LogHalf, StoredState, Verdict};
+use ankusa_commit::group::{Item, LogHalf, OutageShare, StoredState, Verdict};
 use ankusa_net::server::{Head, Request};
 use ankusa_routing::Skipped;
 use ankusa_routing::dedupe::DedupeKey;
@@ -302,8 +302,12 @@ impl Item for IngestItem {
         self.source.archive || !self.source.sinks.is_empty()
     }
 
-    fn is_kept_in_outage(&self) -> bool {
-        self.is_kept_in_outage
+    fn outage_share(&self) -> Option<OutageShare> {
+        let is_retried = self.source.endpoint.config.keeps_only_keyed;
+        self.is_kept_in_outage.then_some(match is_retried {
+            true => OutageShare::Eighth,
+            false => OutageShare::Half,
+        })
     }
 
     fn is_background(&self) -> bool {

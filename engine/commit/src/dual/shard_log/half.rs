@@ -23,7 +23,7 @@ use super::{ENTRY_BYTES, ShardLog, Span};
 use crate::claims::{Attached, CarriedClaim};
 use crate::group::IntakeRefusal;
 use crate::group::driver::{Admitted, LogAnswer, LogHalf};
-use crate::group::{Carried, InFlight, Open};
+use crate::group::{Carried, InFlight, Open, OutageShare};
 
 impl LogHalf for ShardLog {
     fn admit(&self, bytes: usize, exact: &dyn Fn() -> usize) -> Result<Admitted, IntakeRefusal> {
@@ -37,8 +37,8 @@ impl LogHalf for ShardLog {
         self.core.admit(bytes as u64 + ENTRY_BYTES)
     }
 
-    fn admit_to_carry(&self, bytes: usize) -> Result<Admitted, IntakeRefusal> {
-        self.core.admit_to_carry(bytes as u64 + ENTRY_BYTES)
+    fn admit_to_carry(&self, bytes: usize, share: OutageShare) -> Result<Admitted, IntakeRefusal> {
+        self.core.admit_to_carry(bytes as u64 + ENTRY_BYTES, share)
     }
 
     fn unadmit(&self, bytes: usize, admitted: Admitted) {

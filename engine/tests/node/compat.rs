@@ -356,3 +356,23 @@ sources: { a: { verify: none, sinks: [ { type: nats, servers: 'n:1', subject: s,
         assert!(error.contains(hint), "{error}");
     }
 }
+
+#[test]
+fn a_repeated_request_for_a_replay_finds_the_unfinished_job() {
+    let sink = Sink::start(422);
+    let source = format!(
+        "  pay: {{ verify: none, sinks: [{{ type: http, url: 'http://{}/', allow_unsigned: true }}] }}\n",
+        sink.address
+    );
+    let node = Node::start_as(sink.address, &[], "compat: reference\n", &source);
+    for n in 0..60 {
+        assert_eq!(post_to(node.ingest, "/webhooks/pay", "", &[n]).0 / 100, 2);
+    }
+    node.until_is("/v1/dlq", "/total", 60);
+    sink.status.store(200, std::sync::atomic::Ordering::SeqCst);
+    let request = json!({ "kind": "dlq", "rate": 1 });
+    let [first, second] = [(); 2].map(|()| node.order("POST", "/v1/replays", &request));
+    assert_eq!([first.0, second.0], [202, 200]);
+    assert_eq!(first.1["id"], second.1["id"]);
+    assert_eq!(first.1["filter"], json!({}));
+}

@@ -52,6 +52,13 @@ fn take_rate(body: &mut Map<String, Value>) -> Result<Option<u64>, Refused> {
     Ok(take("rate", 1, 100_000)?.map(|rate| rate.min(PER_SECOND_MAX)))
 }
 
+/// The job's filter without `skip_decisions`, which the native API adds by default and the reference does not have.
+fn reference_filter(job: &Replay) -> Map<String, Value> {
+    let mut filter = job.filter.clone();
+    filter.shift_remove("skip_decisions");
+    filter
+}
+
 impl Call<'_> {
     /// Returns all replay jobs. One request is enough, because a node keeps fewer jobs than fit on a page.
     async fn jobs(&self) -> Result<Vec<Replay>, Refused> {
@@ -77,8 +84,9 @@ impl Call<'_> {
             bound.map_or(key, |(name, _)| name)
         })?;
         let (kind, filter) = (selection.kind.word(), selection.filters());
-        let is_same =
-            |job: &Replay| job.kind == kind && job.filter == filter && job.finished_at.is_none();
+        let is_same = |job: &Replay| {
+            job.kind == kind && reference_filter(job) == filter && job.finished_at.is_none()
+        };
         let (status, job) = match self.jobs().await?.into_iter().find(is_same) {
             Some(job) => (StatusCode::OK, job),
             None => (
@@ -146,7 +154,7 @@ impl Call<'_> {
     }
 
     fn translate_job(&self, job: Replay) -> Job {
-        let (mut filter, Names { tenant, source, .. }) = (job.filter, job.names);
+        let (mut filter, Names { tenant, source, .. }) = (reference_filter(&job), job.names);
         if let Some(id) = self.source_id(tenant.as_deref(), source.as_deref()) {
             filter.retain(|key, _| key != "tenant" && key != "source");
             filter.insert("source_id".into(), id.into());

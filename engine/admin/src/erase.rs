@@ -129,7 +129,9 @@ pub(super) async fn erase(
     // content. An erasure by filters sets `batches` to false and skips this, because its search has already
     // selected the mismatches that match.
     if has_batches && !ids.is_empty() {
-        let left = ankusa_events::erase_mismatches::find(core, ids[..].into()).await;
+        let tenants = ids.iter().map(|id| Some(owners.get(id)?.as_bytes().into()));
+        let left =
+            ankusa_events::erase_mismatches::find(core, ids[..].into(), tenants.collect()).await;
         response.incomplete |= left.has_gap || !left.ids.is_empty();
         response.mismatches = left.ids.iter().map(HookId::to_string).collect();
     }

@@ -4,6 +4,7 @@
 //! may be a retry with the same content, or another event. An erasure therefore only names it, and the operator
 //! decides.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,10 +29,17 @@ pub struct Mismatches {
 }
 
 /// The mismatches in this node's store whose first hook is one of the sorted `erased`, or an element of one.
-pub async fn find(core: &Rc<Core>, erased: Arc<[HookId]>) -> Mismatches {
+///
+/// `tenants` are those of the erased hooks, if all are known. The mismatches of other tenants are then not read, so that
+/// they cannot use up the time of the search.
+pub async fn find(
+    core: &Rc<Core>,
+    erased: Arc<[HookId]>,
+    tenants: Option<BTreeSet<Box<[u8]>>>,
+) -> Mismatches {
     let answers = ask::every_core(core, TIMEOUT, move |core| {
-        let erased = Arc::clone(&erased);
-        Box::pin(async move { of_core(&core, &erased).await })
+        let (erased, tenants) = (Arc::clone(&erased), tenants.clone());
+        Box::pin(async move { of_core(&core, &erased, tenants.as_ref()).await })
     });
     let mut all = Mismatches::default();
     for answer in answers.await {
@@ -43,18 +51,30 @@ pub async fn find(core: &Rc<Core>, erased: Arc<[HookId]>) -> Mismatches {
     all
 }
 
-async fn of_core(core: &Core, erased: &[HookId]) -> Mismatches {
+async fn of_core(
+    core: &Core,
+    erased: &[HookId],
+    tenants: Option<&BTreeSet<Box<[u8]>>>,
+) -> Mismatches {
     let (mut found, end_us) = (Mismatches::default(), core.host().mono_us() + SEARCH_US);
     let shards = core.shards();
     for shard in shards {
         let next = |from| {
             let state = shard.store.state();
             let slot = state.next_mismatch(from)?;
-            Some((slot.0 + 1, state.hook(slot)?))
+            let sink = state.rows(slot).next().map(|row| state.row(row).sink);
+            let name = sink.and_then(|sink| state.names().get(sink));
+            let is_foreign =
+                (tenants.zip(name)).is_some_and(|(own, name)| !own.contains(&name.tenant));
+            Some((slot.0 + 1, state.hook(slot)?, is_foreign))
         };
         let mut from = 0;
-        while let Some((after, hook)) = next(from) {
+        while let Some((after, hook, is_foreign)) = next(from) {
             from = after;
+            ankusa_routing::yield_if_due(core.host()).await;
+            if is_foreign {
+                continue;
+            }
             if found.ids.len() == NAMED_MAX || core.host().mono_us() > end_us {
                 found.has_gap = true;
                 return found;
@@ -74,7 +94,6 @@ async fn of_core(core: &Core, erased: &[HookId]) -> Mismatches {
                 Err(ReadError::NotFound(_)) => {}
                 Err(_) => found.has_gap = true,
             }
-            ankusa_routing::yield_if_due(core.host()).await;
         }
     }
     found

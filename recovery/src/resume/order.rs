@@ -8,6 +8,10 @@
 //! the log, but that of the earlier hook is from the later host. The *turn* of a delivery is the incarnation of the
 //! host that has made it last, and the turns in a group must never fall.
 //!
+//! A dead letter that does not block its group has no place in that order, but a replay sends the dead letters of a group
+//! in their order too. If the end of a later one is known and that of an earlier one is not, the later one stays a dead
+//! letter, so that the next replay sends both. A sink thus has two *lines* of deliveries, which are examined separately.
+//!
 //! A hook is *later* than another if it has a higher stamp, or a higher seq in the same shard. The two orders can
 //! disagree for requests that overlapped. A *cut* divides the hooks so that none before it is later than one after it.
 //! The hooks are repeated from the last cut before the first one that has not ended, or whose turn is higher than that
@@ -32,34 +36,42 @@ pub struct Member {
     /// The first half of the hook's ID, which orders the hooks of all shards.
     stamp: u64,
     is_delivered: bool,
+    /// It is a dead letter that does not block its group.
+    is_skipped: bool,
     turn: u32,
     /// A hash of the hook's group, once it is known. A collision only causes more repeats.
     pub group: Option<u64>,
 }
 
-/// Whether a delivery in this state has no place in the order of its group. `blocks` is `on_dead_letter: block`.
-pub fn is_skipped(state: RowState, blocks: bool) -> bool {
-    match state {
-        RowState::Failed { .. } => !blocks,
-        RowState::Mismatch { .. } => true,
-        RowState::Due { .. } | RowState::Finished => false,
-    }
-}
-
 impl Member {
-    /// `None` for a delivery that the order does not concern, because nobody will make it: it was purged or erased,
-    /// or it is a dead letter that `is_skipped` by its group.
-    pub fn new(hook: HookKey, id: HookId, end: Option<End>, is_skipped: bool) -> Option<Member> {
-        let is_member = end.map_or(!is_skipped, |end| end.number == DELIVERED);
+    /// `None` for a delivery that the order does not concern, because it was purged or erased, or is a mismatch that
+    /// nobody has sent. `blocks` is `on_dead_letter: block`.
+    pub fn new(
+        hook: HookKey,
+        id: HookId,
+        end: Option<End>,
+        state: RowState,
+        blocks: bool,
+    ) -> Option<Member> {
+        let is_mismatch = matches!(state, RowState::Mismatch { .. });
+        let is_member = end.map_or(!is_mismatch, |end| end.number == DELIVERED);
         is_member.then_some(Member {
             hook,
             stamp: (u128::from_be_bytes(id.0) >> 64) as u64,
             is_delivered: end.is_some(),
+            is_skipped: matches!(state, RowState::Failed { .. }) && !blocks,
             turn: (end.filter(|end| !end.precedes_removal))
                 .map_or(NEXT_TURN, |end| end.incarnation),
             group: None,
         })
     }
+}
+
+/// Divides the members of a sink into its two lines: the deliveries that are or will be made, and the skipped dead letters.
+pub fn lines(mut members: Vec<Member>) -> [Vec<Member>; 2] {
+    let letters = Vec::from_iter(members.iter().filter(|own| own.is_skipped).copied());
+    members.retain(|own| own.is_delivered || !own.is_skipped);
+    [members, letters]
 }
 
 /// Sorts the members, and returns the indexes of all cuts in ascending order, from 0 to their number.
@@ -161,6 +173,7 @@ mod tests {
             },
             stamp: number,
             is_delivered: turn.is_some(),
+            is_skipped: false,
             turn: turn.unwrap_or(NEXT_TURN),
             group,
         }
@@ -242,6 +255,26 @@ mod tests {
             Vec::from_iter(turns.map(|(turn, number)| member(number, Some(turn), Some(0))));
         assert_eq!(decide(&members), [2, 3, 4].map(|at| members[at].hook));
         assert_eq!(decide(&members[..3]), []);
+    }
+
+    #[test]
+    fn a_dead_letter_without_an_end_is_followed_only_by_the_replayed_ones_of_its_group() {
+        let letter = |number, turn, group| Member {
+            is_skipped: true,
+            ..member(number, turn, Some(group))
+        };
+        let members = vec![
+            letter(1, Some(1), 0),
+            letter(2, None, 0),
+            letter(3, Some(1), 0),
+            letter(4, Some(1), 1),
+            member(5, Some(1), Some(0)),
+        ];
+        let expected = members[2].hook;
+        assert_eq!(
+            lines(members).map(|line| decide(&line)),
+            [vec![], vec![expected]]
+        );
     }
 
     #[test]

@@ -29,7 +29,7 @@ use super::store::Copy;
 use crate::Fleet;
 
 /// The memory for a delivery while its order is checked.
-const CANDIDATE_BYTES: usize = size_of::<Candidate>() + 2 * size_of::<Member>();
+const CANDIDATE_BYTES: usize = size_of::<Candidate>() + 3 * size_of::<Member>();
 /// How many ended deliveries one call adds to the history.
 const HISTORY_SLICE: usize = 256;
 
@@ -37,8 +37,7 @@ const HISTORY_SLICE: usize = 256;
 struct Candidate {
     hook: HookKey,
     id: HookId,
-    /// It is a dead letter that does not block its group.
-    is_skipped: bool,
+    state: RowState,
     group: Option<u64>,
 }
 
@@ -104,7 +103,7 @@ impl Survey {
             candidates.push(Candidate {
                 hook,
                 id,
-                is_skipped: order::is_skipped(state, grouping.blocks),
+                state,
                 group: envelope.map(&grouping.group_of),
             });
             self.candidates += 1;
@@ -169,14 +168,19 @@ impl Survey {
             ended.clear();
         }
         for (sink, grouped) in self.sinks {
-            let candidates = grouped.into_iter().flat_map(|(_, candidates)| candidates);
-            let members = Vec::from_iter(candidates.filter_map(|own| {
-                let mut member =
-                    Member::new(own.hook, own.id, ended.of(&sink, own.hook), own.is_skipped)?;
+            let Some((grouping, candidates)) = grouped else {
+                continue;
+            };
+            let members = Vec::from_iter(candidates.into_iter().filter_map(|own| {
+                let end = ended.of(&sink, own.hook);
+                let mut member = Member::new(own.hook, own.id, end, own.state, grouping.blocks)?;
                 member.group = own.group;
                 Some(member)
             }));
-            for hook in order::repeated(&members) {
+            for hook in order::lines(members)
+                .iter()
+                .flat_map(|line| order::repeated(line))
+            {
                 ended.repeat(&sink, hook);
             }
         }

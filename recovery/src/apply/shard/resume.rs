@@ -9,7 +9,7 @@ use ankusa_wal::{Delivery, Disk, Envelope, HookId, Record, Seq, SinkNo};
 use super::{ShardApply, Subject};
 use crate::apply::Grouping;
 use crate::port::PortError;
-use crate::resume::order::{self, Member};
+use crate::resume::order::Member;
 use crate::resume::{Ended, HookKey, SinkNames};
 
 /// The hooks that are examined between two pauses. Their ends are written in one group.
@@ -56,9 +56,8 @@ impl<D: Disk> ShardApply<D> {
             (slice, next) = self.unfinished(from, &sinks);
             for Unfinished { hook, id, row, .. } in slice {
                 let end = ended.of(&sinks[&row.sink], hook);
-                let is_skipped = order::is_skipped(row.state, blocks[&row.sink]);
                 let of_sink = members.entry(row.sink).or_default();
-                of_sink.extend(Member::new(hook, id, end, is_skipped));
+                of_sink.extend(Member::new(hook, id, end, row.state, blocks[&row.sink]));
             }
             self.0.groups.pause().await;
         }

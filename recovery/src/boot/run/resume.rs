@@ -42,11 +42,13 @@ impl Run<'_> {
             }
         }
         let mut ended = Arc::unwrap_or_clone(ended);
-        for (sink, mut members) in sinks {
-            let range = order::undecided(&mut members);
-            let members = self.with_groups(&sink, &members[range]).await?;
-            for hook in order::repeated(&members) {
-                ended.repeat(&sink, hook);
+        for (sink, members) in sinks {
+            for mut line in order::lines(members) {
+                let range = order::undecided(&mut line);
+                let members = self.with_groups(&sink, &line[range]).await?;
+                for hook in order::repeated(&members) {
+                    ended.repeat(&sink, hook);
+                }
             }
         }
         Ok(ended)

@@ -8,12 +8,14 @@ pub(crate) mod url_repeats;
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 pub(crate) use self::failures::Failures;
 use self::keys::KeyCounts;
 use self::near_misses::NearMisses;
 use self::url_repeats::UrlRepeats;
 use super::SourceConfig;
+use crate::areas::routing::SinkRouting;
 use crate::areas::split::Unsplit;
 pub use near_misses::NearMiss;
 pub use url_repeats::Sighting;
@@ -45,9 +47,19 @@ pub struct SinkCounts {
 pub struct FilterCounts {
     pub matched: AtomicU64,
     pub skipped: AtomicU64,
-    /// Hooks that matched because the filter could not be evaluated.
+    /// The hooks for which the filter could not be evaluated.
     pub errors: AtomicU64,
     pub latest: Mutex<Latest>,
+}
+
+impl FilterCounts {
+    fn inherit(&self, old: &FilterCounts) {
+        self.matched.store(old.matched.load(Relaxed), Relaxed);
+        self.skipped.store(old.skipped.load(Relaxed), Relaxed);
+        self.errors.store(old.errors.load(Relaxed), Relaxed);
+        let latest = ankusa_ring::lock(&old.latest).clone();
+        *ankusa_ring::lock(&self.latest) = latest;
+    }
 }
 
 /// Examples for the operator.
@@ -67,9 +79,25 @@ impl SourceCounts {
         }
     }
 
-    /// The rule for every replacement of a source. Batches that were stored whole stay counted, because they
-    /// need a replay after the path is corrected. The other counts describe only the old settings.
-    pub(super) fn inherit(&self, old: &SourceCounts) {
+    /// The rule for every replacement of a source. `settings` are its new and its old ones.
+    ///
+    /// Batches that were stored whole stay counted, because they need a replay after the path is corrected. So do the
+    /// results of an unchanged filter, or any reload would end its problems. The other counts describe only the old
+    /// settings.
+    pub(super) fn inherit(&self, old: &SourceCounts, settings: [&SourceConfig; 2]) {
+        if let [Some(routing), Some(old_routing)] = settings.map(|own| own.routing.as_deref())
+            && routing.event_type == old_routing.event_type
+            && routing.split == old_routing.split
+        {
+            for (sink, counts) in routing.sinks.iter().zip(&self.sinks) {
+                let is_same = |own: &SinkRouting| {
+                    own.name == sink.name && own.events == sink.events && own.when == sink.when
+                };
+                if let Some(index) = old_routing.sinks.iter().position(is_same) {
+                    counts.filter.inherit(&old.sinks[index].filter);
+                }
+            }
+        }
         self.unsplit.inherit(&old.unsplit);
         self.rests.inherit(&old.rests);
     }

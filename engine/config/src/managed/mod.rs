@@ -165,7 +165,7 @@ impl ManagedSources {
                     .longest_ttl_s
                     .fetch_max(source.ttl_seconds(), Ordering::Relaxed);
                 if let Some(old) = entries.get(&key) {
-                    source.counts.inherit(&old.counts);
+                    (source.counts).inherit(&old.counts, [&source.source, &old.source]);
                 }
                 entries.insert(key, source)
             }

@@ -75,7 +75,7 @@ impl Sources {
         for source in self.in_file.iter().chain(&old.in_file) {
             let revisions = [self, old].map(|all| all.get(&source.tenant, &source.name));
             if let [Some(new), Some(old)] = revisions {
-                new.counts.inherit(&old.counts);
+                (new.counts).inherit(&old.counts, [new.as_written(), old.as_written()]);
             }
         }
     }

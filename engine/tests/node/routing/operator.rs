@@ -40,6 +40,8 @@ fn status_reports_a_filter_that_matches_nothing_or_fails() {
     let parts = ["pay/invoices", "Skipped: 50.", "\"invoice.paid\""];
     let text = expect(&node, "status", 0, &parts);
     assert!(!text.contains("filter of sink pay/chat"), "{text}");
+    node.reload();
+    expect(&node, "status", 0, &parts);
 
     edit(&node, "invoce", "invoice");
     node.reload();

@@ -126,10 +126,10 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         .iter()
         .filter_map(|count| quarantine::failing_source(count.names(), &inputs.traffic));
     report_many(host, &mut set, failing).await;
-    let of_sinks = view
-        .sinks
-        .iter()
-        .flat_map(|sink| with_order_warning(&config, sink, problems::of_sink(view, sink)));
+    let of_sinks = view.sinks.iter().flat_map(|sink| {
+        let found = with_order_warning(&config, sink, problems::of_sink(view, sink));
+        super::wrong_secret::with_rotation(&config, sink, found)
+    });
     report_many(host, &mut set, of_sinks).await;
     let forbidden = view
         .sinks

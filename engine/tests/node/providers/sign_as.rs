@@ -320,3 +320,26 @@ fn a_verified_signature_is_reused_only_for_the_same_secret_and_body() {
         assert_eq!(verdict(&delivered(&node, &sink, &current)), "Verified");
     }
 }
+
+#[test]
+fn a_handler_that_refuses_deliveries_during_a_rotation_gets_the_advice_to_finish_it() {
+    let sink = Sink::start(401);
+    let source = format!(
+        "  code: {{ provider: github, secret: [the-old-long-secret, the-new-long-secret], \
+         sinks: [{{ type: http, url: 'http://{}/', sign_as: provider }}] }}\n",
+        sink.address
+    );
+    let node = Node::start_as(sink.address, &[], "", &source);
+    for n in 0..20 {
+        send(
+            &node,
+            "default",
+            "code",
+            Some(&json!({ "n": n }).to_string()),
+        );
+    }
+    node.until("the advice", || {
+        let status = node.get("/v1/status").1.to_string();
+        status.contains("source rotate-secret --source code --finish")
+    });
+}

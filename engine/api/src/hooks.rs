@@ -432,7 +432,7 @@ responses! {
         pub reason: String,
         /// Bytes of the body.
         pub size: u64,
-        /// In a list, the event ID that the unverified request states. Absent if it has none, or was not read in time.
+        /// In the first 100 items of a list, the event ID that the unverified request states. Absent if it has none, or was not read in time.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub dedupe_key: Option<String>,
         /// Likewise its event type.

@@ -60,7 +60,7 @@ pub(super) fn with_rotation(
     {
         return problems;
     }
-    let options = view.names().source_id().name_options();
+    let source_options = view.names().source_id().name_options();
     let of_failures = problems.iter_mut().filter(|own| {
         matches!(
             own.code,
@@ -70,7 +70,7 @@ pub(super) fn with_rotation(
     for problem in of_failures {
         problem.advice = std::mem::take(&mut problem.advice).run(
             "Deliveries are still signed with the source's old secret. If the handler has only the new one, finish the rotation",
-            format!("ankusa source rotate-secret {options} --finish"),
+            format!("ankusa source rotate-secret {source_options} --finish"),
         );
     }
     problems

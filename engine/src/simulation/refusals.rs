@@ -258,22 +258,14 @@ impl World {
             }
             Excuse::Quota => {
                 let quota = &file["rate_limits"]["default"];
-                // Mismatches, which are counted apart, and hooks whose filter fails get 503 at half of the quota.
-                let is_over = |stored: Amount, factor: u64| {
-                    let backlog = stored.plus(in_progress);
-                    exceeds(factor * backlog.count, &quota["max_queue"])
-                        || exceeds(factor * backlog.bytes, &quota["max_queue_bytes"])
+                // Mismatches are counted apart, and get 503 at half of the quota.
+                let (stored, factor) = match status {
+                    503 => (conditions.mismatches, 2 * u64::from(may_be_mismatch())),
+                    _ => (conditions.backlog, 1),
                 };
-                let may_be_undecided =
-                    |event| (source.sinks.iter()).any(|sink| self.may_be_undecided(event, sink));
-                match status {
-                    503 => {
-                        (may_be_mismatch() && is_over(conditions.mismatches, 2))
-                            || (request.events.clone().any(may_be_undecided)
-                                && is_over(conditions.backlog, 2))
-                    }
-                    _ => is_over(conditions.backlog, 1),
-                }
+                let backlog = stored.plus(in_progress);
+                exceeds(factor * backlog.count, &quota["max_queue"])
+                    || exceeds(factor * backlog.bytes, &quota["max_queue_bytes"])
             }
             Excuse::MismatchOnSmallVolume => may_be_mismatch() && conditions.is_half_full,
             Excuse::RateLimit => self.exceeds_rate(send, &file["rate_limits"]["node"]),

@@ -117,11 +117,7 @@ impl NewHook {
 
     /// Whether no sink wants the hook, and it is kept as a dead letter because there is no archive.
     pub(super) fn is_unwanted(&self) -> bool {
-        self.filter_mark() == Some(FilterMark::Unwanted)
-    }
-
-    pub(super) fn filter_mark(&self) -> Option<FilterMark> {
-        self.tags.as_ref()?.filter_mark
+        (self.tags.as_ref()).is_some_and(|tags| tags.filter_mark == Some(FilterMark::Unwanted))
     }
 
     /// The names of the hook's tenant and source, and its claim on `dedupe`.
@@ -170,8 +166,8 @@ pub(in crate::ingest) enum NotStored {
     Unavailable(Outcome),
     /// The request gets 507: under `on_intake_down: keep` the node has the hook and will complete its commit.
     Kept(Outcome),
-    /// A filter would make the hook a dead letter, and there is no room for another such one. The request gets 503.
-    HeldBack,
+    /// No sink wants the hook, and the store has no room for another such dead letter. The request gets 503.
+    Unwanted,
     Limited(Limited),
 }
 
@@ -208,7 +204,7 @@ impl<D: Disk> Ingest<D> {
                 let retry_after_s = self.limits.get().intake_retry_after_s;
                 (Some(outcome), answers::kept(outcome, retry_after_s))
             }
-            NotStored::HeldBack => self.unavailable(Outcome::StoreFull),
+            NotStored::Unwanted => self.unavailable(Outcome::StoreFull),
             NotStored::Limited(limited) => (Some(Outcome::RateLimited), answers::limited(limited)),
         }
     }
@@ -252,7 +248,7 @@ impl<D: Disk> Ingest<D> {
             }
             self.remember_url(hook, dedupe);
         }
-        let has_room = self.check_room_if_held_back(hook);
+        let has_room = self.check_room_if_unwanted(hook);
         let item = self.build_item(hook, kept, decision.as_ref(), dedupe, claim);
         let queued_us = self.host.mono_us();
         // The tenant's quota is checked here, after the claim, so that a duplicate is acknowledged even at the quota.

@@ -17,7 +17,6 @@ use ankusa_commit::group::{Item, NotTaken};
 use ankusa_limits::budget::{Amount, Lease};
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_wal::Disk;
-use ankusa_wal::format::filter_mark::FilterMark;
 
 use super::Ingest;
 use super::accept::{NewHook, NotStored};
@@ -52,10 +51,6 @@ impl Admission {
 /// The result of queuing a hook. Without a WAL, it has a reservation that counts the hook against its tenant's quota
 /// until the caller drops it. With a WAL, the commit keeps the reservation.
 type Queued = Result<Option<Lease>, NotStored>;
-
-fn body_amount(hook: &NewHook) -> Amount {
-    Amount::new(1, hook.request.body.len() as u64)
-}
 
 impl<D: Disk> Ingest<D> {
     pub(super) fn enqueue(&self, item: &Rc<IngestItem>, started_us: u64) -> Queued {
@@ -119,19 +114,13 @@ impl<D: Disk> Ingest<D> {
         hook: &NewHook,
         quota: fn(&Limiter, &Source) -> Option<Lease>,
     ) -> bool {
-        let wal = self.commit.wal();
-        wal.is_some_and(|wal| wal.stays_half_empty(body_amount(hook)))
-            && self.leaves_half_of_quota(hook, quota)
-    }
-
-    fn leaves_half_of_quota(
-        &self,
-        hook: &NewHook,
-        quota: fn(&Limiter, &Source) -> Option<Lease>,
-    ) -> bool {
+        let size = Amount::new(1, hook.request.body.len() as u64);
         let limiter = self.services.limiter.as_ref();
         let backlog = limiter.and_then(|limiter| quota(limiter, &hook.source));
-        backlog.is_none_or(|backlog| backlog.budget().stays_half_empty(body_amount(hook)))
+        self.commit
+            .wal()
+            .is_some_and(|wal| wal.stays_half_empty(size))
+            && backlog.is_none_or(|backlog| backlog.budget().stays_half_empty(size))
     }
 
     /// Whether the node can keep `hook` as a mismatch. Mismatches are counted apart from their tenant's backlog, so
@@ -140,29 +129,19 @@ impl<D: Disk> Ingest<D> {
         self.has_room_for_dead_letter(hook, Limiter::mismatches)
     }
 
-    /// Refuses a hook that a filter will hold back as a dead letter, if the node has no room for another one.
     #[inline]
-    pub(super) fn check_room_if_held_back(&self, hook: &NewHook) -> Result<(), NotStored> {
-        let advice = match hook.filter_mark() {
-            Some(FilterMark::Unwanted)
-                if !self.has_room_for_dead_letter(hook, Limiter::backlog) =>
-            {
-                "enable the archive, or set on_no_match: discard"
-            }
-            // Another sink may want this hook, so the half of the store does not limit it.
-            Some(FilterMark::Undecided) if !self.leaves_half_of_quota(hook, Limiter::backlog) => {
-                "correct the filter, and replay or purge its dead letters"
-            }
-            _ => return Ok(()),
-        };
+    pub(super) fn check_room_if_unwanted(&self, hook: &NewHook) -> Result<(), NotStored> {
+        if !hook.is_unwanted() || self.has_room_for_dead_letter(hook, Limiter::backlog) {
+            return Ok(());
+        }
         ankusa_limits::log_limited!(
             warn,
             LOG_INTERVAL,
             tenant = %hook.source.tenant.escape_ascii(),
             source = %hook.source.name.escape_ascii(),
-            "a hook that a filter holds back gets 503, because the node has no room to keep it as a dead letter; {advice}"
+            "a hook that no sink wants gets 503, because the node has no room to keep it as a dead letter; enable the archive, or set on_no_match: discard"
         );
-        Err(NotStored::HeldBack)
+        Err(NotStored::Unwanted)
     }
 
     /// Adds to the tenant's backlog, or to its mismatches, regardless of its quota.

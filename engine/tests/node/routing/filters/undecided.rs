@@ -194,18 +194,19 @@ fn a_decision_without_a_type_passes_only_the_events_of_the_sink_that_answers_it(
 }
 
 #[test]
-fn such_hooks_leave_half_of_the_quota_to_the_others() {
+fn a_backlog_does_not_keep_such_a_hook_from_the_other_sinks() {
     let sink = Sink::start(200);
-    let quota = "rate_limits: { default: { max_queue: 10 } }\n";
-    let node = start_with(&sink, quota, "verify: none", FRAGILE);
-    for stored in 1..=5 {
+    let settings = format!("rate_limits: {{ default: {{ max_queue: 10 }} }}\n{DISK}{ARCHIVE}");
+    let sinks = [
+        http_sink(&sink, "out", FRAGILE),
+        http_sink(&sink, "all", ""),
+    ];
+    let node = Node::start_as(sink.address, &[], &settings, &source("", &sinks));
+    for stored in 1..=9 {
         node.post("pay", &json!({ "customer": [stored] }));
         until_dead(&node, stored);
     }
-    assert_eq!(post_raw(&node, "pay", "", br#"{"customer":[6]}"#).0, 503);
-    let wanted = node.post("pay", &json!({ "customer": { "name": "acme" } }));
-    until_dead(&node, 5);
-    assert_received(&sink, "out", &[&wanted]);
+    assert_eq!(requests(&sink, "all").len(), 9);
 }
 
 #[test]

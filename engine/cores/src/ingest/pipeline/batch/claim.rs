@@ -136,7 +136,7 @@ fn ends_batch(why: NotStored, is_kept_in_outage: bool) -> bool {
         // stored even if this one's key belongs to a *carried* hook, whose commit is incomplete.
         NotStored::Carried(_) => !is_kept_in_outage,
         NotStored::Unavailable(_) | NotStored::Limited(_) => true,
-        NotStored::Duplicate(_) | NotStored::Kept(_) | NotStored::HeldBack => false,
+        NotStored::Duplicate(_) | NotStored::Kept(_) | NotStored::Unwanted => false,
     }
 }
 
@@ -431,7 +431,7 @@ impl<D: Disk> Ingest<D> {
         claim: Option<FreeOnDrop<'_>>,
         admission: &Admission,
     ) -> Result<Submitted, NotStored> {
-        self.check_room_if_held_back(&candidate.hook)?;
+        self.check_room_if_unwanted(&candidate.hook)?;
         let item = self.build_item(
             &mut candidate.hook,
             candidate.prepared.kept,

@@ -1,6 +1,6 @@
 //! Fuzzes every signature verifier with arbitrary headers and bodies.
 //!
-//! The input's first line names one of [`CASES`]. It is followed by `name: value` headers, an empty line and
+//! The input's first line names one of `CASES`. It is followed by `name: value` headers, an empty line and
 //! the body. In a header value, `{now}` stands for the time of receipt, and `{sig}` for the correct
 //! signature, computed without the code under test.
 //!

@@ -4,7 +4,7 @@
 //! three times: all at once, byte by byte, and in random pieces.
 //!
 //! - The handled requests and the final refusal do not depend on how the input is split.
-//! - The reference parser [`plain`] accepts each handled request, starting where the previous one ended.
+//! - The reference parser `plain` accepts each handled request, starting where the previous one ended.
 //! - Nothing is handled after a refusal.
 //! - Each request gets one response.
 

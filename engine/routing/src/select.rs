@@ -3,6 +3,7 @@
 use std::ops::{Deref, Range};
 
 use ankusa_config::routing::{RoutingConfig, SinkRouting};
+use ankusa_syntax::DECISION_MARK;
 use ankusa_syntax::expression::Variable;
 use ankusa_syntax::wildcard::matches;
 use ankusa_wal::format::filter_mark::FilterMark;
@@ -81,6 +82,18 @@ impl Decision {
         };
         for (of, _) in self.errors.extract_if(.., lacks_type) {
             self.skipped.0 |= u64::from(of != sink) << of;
+        }
+    }
+
+    /// Applies [`Decision::pass_to_decider`] if a stored hook names the sink that answers it.
+    pub fn pass_to_stored_decider(&mut self, config: &RoutingConfig, hook: &Envelope<'_>) {
+        let is_named = |sink: &SinkRouting| {
+            hook.headers().next() == Some((DECISION_MARK, sink.name.as_bytes()))
+        };
+        if self.has_errors()
+            && let Some(sink) = config.sinks.iter().position(is_named)
+        {
+            self.pass_to_decider(config, sink);
         }
     }
 
@@ -178,7 +191,9 @@ pub(super) async fn select_stored(
         }
     };
     let mut reading = Reading::new(config, Request::stored(hook).on(host));
-    reading.select_among(sinks, pause).await
+    let mut decision = reading.select_among(sinks, pause).await;
+    decision.pass_to_stored_decider(config, hook);
+    decision
 }
 
 /// The names of the sinks that do not receive a stored hook. For callers whose list of sinks may come

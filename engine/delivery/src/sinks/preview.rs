@@ -65,11 +65,7 @@ pub fn preview(config: &Config, source: &resolved::Source, hook: &Envelope<'_>) 
     let decision = routing.map_or_else(Decision::default, |routing| {
         let mut decision =
             block_on(ankusa_routing::Reading::new(routing, request).select(never_yield));
-        let decider = crate::reply::deciding_sink(hook);
-        let mut names = routing.sinks.iter().map(|sink| sink.name.as_bytes());
-        if let Some(index) = names.position(|name| Some(name) == decider) {
-            decision.pass_to_decider(routing, index);
-        }
+        decision.pass_to_stored_decider(routing, hook);
         decision
     });
     let verdict = |(index, sink): (usize, resolved::Sink<'_>)| match routing

@@ -191,6 +191,14 @@ fn a_decision_without_a_type_passes_only_the_events_of_the_sink_that_answers_it(
         sinks.map(|(name, _)| requests(&sink, name).len()),
         [0, 1, 1]
     );
+
+    node.until_is("/v1/status", "/store/hooks", 0);
+    finish(&node, &start_job(&node, &json!({ "kind": "archive" })));
+    until_dead(&node, 0);
+    assert_eq!(
+        sinks.map(|(name, _)| requests(&sink, name).len()),
+        [0, 1, 2]
+    );
 }
 
 #[test]

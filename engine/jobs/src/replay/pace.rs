@@ -100,31 +100,49 @@ impl Pace {
 
 /// The deliveries that a job has moved most recently.
 #[derive(Default)]
-pub(super) struct Watched(VecDeque<(Seq, SinkNo)>);
+pub(super) struct Watched {
+    rows: VecDeque<(Seq, SinkNo)>,
+    /// For each sink, an upper bound on the job's deliveries that wait in its queue.
+    queued: BTreeMap<SinkNo, usize>,
+}
 
 impl Watched {
     pub(super) fn add(&mut self, seq: Seq, sink: SinkNo) {
-        if self.0.len() == WATCHED_MAX {
-            self.0.pop_front();
+        if self.rows.len() == WATCHED_MAX {
+            self.rows.pop_front();
         }
-        self.0.push_back((seq, sink));
+        self.rows.push_back((seq, sink));
+        *self.queued.entry(sink).or_default() += 1;
+    }
+
+    /// Notes how many deliveries wait at each sink. No more than those can be the job's.
+    pub(super) fn note_queues(&mut self, waiting: impl Fn(SinkNo) -> usize) {
+        self.queued.retain(|sink, queued| {
+            *queued = waiting(*sink).min(*queued);
+            *queued > 0
+        });
+    }
+
+    /// An upper bound on the job's deliveries that wait at `sink`.
+    pub(super) fn queued(&self, sink: SinkNo) -> usize {
+        self.queued.get(&sink).copied().unwrap_or(0)
     }
 
     pub(super) fn newest_first(&self) -> impl Iterator<Item = (Seq, SinkNo)> {
-        self.0.iter().rev().copied()
+        self.rows.iter().rev().copied()
     }
 
     /// The newest delivery to each sink.
     pub(super) fn newest(&self) -> BTreeMap<SinkNo, Seq> {
         let mut newest = BTreeMap::new();
-        newest.extend(self.0.iter().map(|(seq, sink)| (*sink, *seq)));
+        newest.extend(self.rows.iter().map(|(seq, sink)| (*sink, *seq)));
         newest
     }
 
     /// Whether most of the watched deliveries that have ended are dead letters, and at least `DIED_MIN` are.
     pub(super) fn keeps_dying(&self, state: &State) -> bool {
         let (mut died, mut ended) = (0, 0);
-        for (seq, sink) in &self.0 {
+        for (seq, sink) in &self.rows {
             match state.row_of(*seq, *sink).map(|row| state.row(row).state) {
                 Some(RowState::Due { .. }) => {}
                 // A filter has held it back, which says nothing about the consumer.
@@ -140,6 +158,16 @@ impl Watched {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_later_backlog_of_other_hooks_is_not_taken_for_that_of_the_job() {
+        let (mut watched, sink) = (Watched::default(), SinkNo(1));
+        (0..1000).for_each(|seq| watched.add(Seq(seq), sink));
+        for (waiting, own) in [(5000, 1000), (3, 3), (5000, 3)] {
+            watched.note_queues(|_| waiting);
+            assert_eq!(watched.queued(sink), own);
+        }
+    }
 
     /// Regression test: with one row per shard and tick as a minimum, a rate of 1 per second became 160.
     #[test]

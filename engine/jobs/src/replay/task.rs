@@ -265,7 +265,7 @@ impl<D: Disk> Task<D> {
         }
         let is_behind = match per_second {
             RATE_AUTO => self.has_saturated_sink(),
-            _ => self.has_unstarted_row(pace::round_hooks_max(per_second)),
+            _ => self.has_unstarted_row(),
         };
         let (now_ms, poll) = (now_us / 1000, self.poll_interval(ROUND_POLL));
         let Some(rounds) = self.rounds().filter(|_| !is_behind) else {
@@ -315,10 +315,12 @@ impl<D: Disk> Task<D> {
         })
     }
 
-    fn has_unstarted_row(&self, round_rows: usize) -> bool {
-        let mut rows = self.watched.newest_first();
-        !self.has_waited_enough()
-            && rows.any(|(seq, sink)| self.shard.dispatch.is_about_to_start(seq, sink, round_rows))
+    fn has_unstarted_row(&mut self) -> bool {
+        let dispatch = &self.shard.dispatch;
+        (self.watched).note_queues(|sink| dispatch.sink_load(sink).0 as usize);
+        let is_unstarted =
+            |(seq, sink)| dispatch.is_about_to_start(seq, sink, self.watched.queued(sink));
+        !self.has_waited_enough() && self.watched.newest_first().any(is_unstarted)
     }
 
     /// Returns how many hooks the next step may store, so that room remains for new hooks. `usize::MAX` means no limit.

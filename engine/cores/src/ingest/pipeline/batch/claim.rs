@@ -35,6 +35,9 @@ use crate::ingest::urls::UrlCheck;
 /// How many claims are sent to other cores at once. Far more would fill their inboxes, and other requests would get 503.
 const MESSAGES_MAX: usize = 256;
 const CONGESTION_INTERVAL: Duration = Duration::from_millis(1);
+/// How long a batch gives one on another node to free the bare keys that both have asked for.
+const RELEASE_TIME: Duration = Duration::from_millis(10);
+const PENDING: NotStored = NotStored::Unavailable(Outcome::DedupePending);
 
 /// An element that is ready for its claim.
 pub(super) struct Candidate {
@@ -215,14 +218,20 @@ impl<D: Disk> Ingest<D> {
         let mut left = &mut wanted[..];
         while let Some((first, later)) = left.split_first_mut() {
             self.claim_bare_key_of(first, IfBusy::Wait).await;
+            // The wait was in vain, as it is for a key of another node, so the batch will be refused. It leaves the
+            // other keys to the request that has this one.
+            if first.is_pending() {
+                for entry in later {
+                    entry.state = State::Refused(PENDING);
+                }
+                return;
+            }
             for chunk in later.chunks_mut(MESSAGES_MAX) {
                 self.until_uncongested().await;
                 let claims = chunk.iter_mut();
                 join_all(claims.map(|entry| self.claim_bare_key_of(entry, IfBusy::Refuse))).await;
             }
-            // If the wait was in vain, as it is for a key of another node, the batch will be refused anyway.
-            let busy = later.iter().position(|entry| entry.is_pending());
-            let Some(busy) = busy.filter(|_| !first.is_pending()) else {
+            let Some(busy) = later.iter().position(|entry| entry.is_pending()) else {
                 return;
             };
             left = &mut later[busy..];
@@ -232,6 +241,7 @@ impl<D: Disk> Ingest<D> {
                     tags.bare_key = None;
                 }
             }
+            self.host.sleep(RELEASE_TIME).await;
         }
     }
 

@@ -353,7 +353,11 @@ pub(super) fn plan(
             |old| old.revision + 1,
         );
         let (source, findings) = ManagedSource::read(tenant, &name, revision, settings)?;
-        if let Some(fault) = findings.placeholders().chain(findings.tolerated()).next() {
+        if let Some(fault) = findings
+            .placeholders()
+            .chain(findings.new_fault(old.as_deref()))
+            .next()
+        {
             return Err(fault.into());
         }
         source.check_deciders(old.as_deref())?;

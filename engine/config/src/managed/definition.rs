@@ -38,7 +38,7 @@ static PLACEHOLDERS: LazyLock<DispatchConfig> = LazyLock::new(|| {
 });
 
 /// The first fault in a source's settings. It never contains a secret.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {reason}")]
 pub struct InvalidSource {
     /// The path within the settings, such as `sinks[0].url`.
@@ -102,13 +102,26 @@ impl Findings {
         })
     }
 
-    /// The faults that do not keep a stored source from loading, such as an invalid expression. A request is refused for them.
+    /// The faults that do not keep a stored source from loading, such as an invalid expression.
     pub fn tolerated(&self) -> Vec<InvalidSource> {
         let tolerated = self.values.tolerated.borrow();
         let warnings = tolerated.iter().map(|fault| &fault.warning);
         Vec::from_iter(warnings.map(|warning| {
             InvalidSource::new(self.key(&warning.path).unwrap_or_default(), &warning.text)
         }))
+    }
+
+    /// The first tolerated fault that the `old` revision does not have too. An old fault must not keep the operator from
+    /// replacing a secret.
+    pub fn new_fault(&self, old: Option<&ManagedSource>) -> Option<InvalidSource> {
+        let is_known = |fault: &InvalidSource| {
+            let read = |old: &ManagedSource| {
+                ManagedSource::read(old.tenant(), old.name(), old.revision, &old.written()).ok()
+            };
+            old.and_then(read)
+                .is_some_and(|(_, findings)| findings.tolerated().contains(fault))
+        };
+        self.tolerated().into_iter().find(|fault| !is_known(fault))
     }
 
     /// The warnings and notes that the source would get in the configuration file, each after its key.

@@ -63,3 +63,18 @@ fn every_key_that_names_a_file_is_refused() {
         assert!(fault.to_string().contains("file paths"), "{fault}");
     }
 }
+
+#[test]
+fn an_invalid_expression_is_a_fault_only_in_the_revision_that_adds_it() {
+    let read = |secret: &str, when: &str| {
+        let sinks = json!([{ "type": "log", "when": when }]);
+        let settings = json!({ "provider": "github", "secret": secret, "sinks": sinks });
+        ManagedSource::read("default", "a", 1, &settings).unwrap()
+    };
+    let invalid = "body.a == 'x' && body.b";
+    let (old, findings) = read("the-old-long-secret", invalid);
+    assert_eq!(findings.new_fault(None).unwrap().key, "sinks[0].when");
+    let fault = |when| read("the-new-long-secret", when).1.new_fault(Some(&old));
+    assert_eq!(fault(invalid), None);
+    assert!(fault("body.other == 'x';").is_some());
+}

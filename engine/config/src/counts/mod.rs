@@ -53,12 +53,12 @@ pub struct FilterCounts {
 }
 
 impl FilterCounts {
+    /// Errors are not inherited, because the sender may have been corrected, and the next one is reported at once.
     fn inherit(&self, old: &FilterCounts) {
         self.matched.store(old.matched.load(Relaxed), Relaxed);
         self.skipped.store(old.skipped.load(Relaxed), Relaxed);
-        self.errors.store(old.errors.load(Relaxed), Relaxed);
-        let latest = ankusa_ring::lock(&old.latest).clone();
-        *ankusa_ring::lock(&self.latest) = latest;
+        let skipped_type = ankusa_ring::lock(&old.latest).skipped_type.clone();
+        ankusa_ring::lock(&self.latest).skipped_type = skipped_type;
     }
 }
 
@@ -82,7 +82,7 @@ impl SourceCounts {
     /// The rule for every replacement of a source. `settings` are its new and its old ones.
     ///
     /// Batches that were stored whole stay counted, because they need a replay after the path is corrected. So do the
-    /// results of an unchanged filter, or any reload would end its problems. The other counts describe only the old
+    /// results of an unchanged filter, or any reload would end the report that it matches nothing. The other counts describe only the old
     /// settings.
     pub(super) fn inherit(&self, old: &SourceCounts, settings: [&SourceConfig; 2]) {
         if let [Some(routing), Some(old_routing)] = settings.map(|own| own.routing.as_deref())

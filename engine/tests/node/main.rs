@@ -51,6 +51,7 @@ mod release_0_10;
 mod release_0_11;
 mod release_0_12;
 mod release_0_13;
+mod release_0_14;
 mod release_0_3;
 mod release_0_4;
 mod release_0_5;

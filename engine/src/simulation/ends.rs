@@ -267,7 +267,12 @@ impl World {
         let may_move =
             |send: &Attempt| may_quarantine && send.ack.is_none_or(|ack| ack.is_quarantined);
         // A burst ends with its process, but a hook that waits for a retry is superseded by any later one in its store.
-        // Hooks change stores only when a host has lost its disk.
+        // Hooks change stores only when a host has lost its disk, or retires.
+        let has_left_store = |send: &Attempt| {
+            let retirements_ms = ledger.retirements_ms.get(&send.process.host);
+            send.process.has_lost_disk()
+                || retirements_ms.is_some_and(|all| all.iter().any(|ms| *ms >= send.began_ms))
+        };
         let has_failed = ledger.events[event].count(sink, Answer::Failed) > 0
             || ledger.events[event].retried_rejections.contains(&sink.name);
         let follows = |other: usize, own: &Attempt, later: &Attempt| {
@@ -276,8 +281,8 @@ impl World {
                 .saturating_add(later.ended_ms - later.began_ms)
                 >= own.wall_ms;
             let may_share_store = own.process.host == later.process.host
-                || own.process.has_lost_disk()
-                || later.process.has_lost_disk();
+                || has_left_store(own)
+                || has_left_store(later);
             match std::ptr::eq(own, later) {
                 true => other > event,
                 false => {

@@ -3,7 +3,7 @@
 //! A *delivery* is one hook's way to one sink. The store keeps each as a *row*, which waits, has finished, or is a
 //! *dead letter*: it has failed for good, and stays until it is replayed or purged.
 //!
-//! - [`redrive`] runs the replay jobs, which are durable and paced. A job is a [`replay::Part`] in each shard, and
+//! - [`replay`] runs the replay jobs, which are durable and paced. A job is a [`replay::Part`] in each shard, and
 //!   each kind of job implements [`replay::job::Replayer`]. The kinds that read the archive or the history are in
 //!   `ankusa-events`.
 //! - [`scan`] lists, cancels and purges the deliveries of one shard for an admin request.

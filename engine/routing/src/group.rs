@@ -14,7 +14,6 @@ use futures_lite::future::block_on;
 use smallvec::SmallVec;
 
 use super::{EventType, Reading, RoutingError, Unreadable, never_yield, shape};
-use crate::dedupe::MissingKey;
 
 const KEY_BYTES_MAX: usize = 256;
 /// A sink serves its groups in rotation from 4,096 buckets. The bucket is a part of the hook ID.
@@ -134,16 +133,15 @@ impl Reading<'_> {
 }
 
 fn may_hide_value(error: &RoutingError) -> bool {
-    use MissingKey::{ExpansionLimit, InvalidGzip, TooDeep, UnsupportedEncoding};
-    matches!(
-        error,
-        RoutingError::Evaluation(
-            EvalError::InputTooLarge | EvalError::OutOfFuel | EvalError::InvalidExpression(_)
-        ) | RoutingError::Body(
-            Unreadable::LargeForm
-                | Unreadable::Missing(ExpansionLimit | InvalidGzip | TooDeep | UnsupportedEncoding)
-        )
-    )
+    match error {
+        RoutingError::Body(Unreadable::Missing(why)) => why.may_hide_value(),
+        _ => matches!(
+            error,
+            RoutingError::Evaluation(
+                EvalError::InputTooLarge | EvalError::OutOfFuel | EvalError::InvalidExpression(_)
+            ) | RoutingError::Body(Unreadable::LargeForm)
+        ),
+    }
 }
 
 /// The key, if it is plain text or an integer near the start of the body. It needs no expression, and the

@@ -74,10 +74,11 @@ impl Decision {
     }
 
     /// For a request that `sink` must answer. If it has no event type, it passes the `events` of that sink, and no
-    /// other's. Requests such as Slack's commands have no type, so no list could name them.
+    /// other's. Requests such as Slack's commands have no type, so no list could name them. If its body is unreadable,
+    /// it may have a type, so the filters of the other sinks still fail.
     pub fn pass_to_decider(&mut self, config: &RoutingConfig, sink: usize) {
         let lacks_type = |(of, error): &mut (usize, RoutingError)| {
-            matches!(error, RoutingError::EventType(Unreadable::Missing(_)))
+            matches!(error, RoutingError::EventType(Unreadable::Missing(why)) if *of == sink || !why.may_hide_value())
                 && !when_reads_event(&config.sinks[*of])
         };
         for (of, _) in self.errors.extract_if(.., lacks_type) {

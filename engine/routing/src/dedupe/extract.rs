@@ -46,6 +46,17 @@ pub enum MissingKey {
     UnsupportedEncoding,
 }
 
+impl MissingKey {
+    /// Whether the body may have the value, because it could not be read to its end.
+    pub(crate) fn may_hide_value(self) -> bool {
+        use MissingKey::{ExpansionLimit, InvalidGzip, TooDeep, UnsupportedEncoding};
+        matches!(
+            self,
+            ExpansionLimit | InvalidGzip | TooDeep | UnsupportedEncoding
+        )
+    }
+}
+
 impl From<Absence> for MissingKey {
     fn from(absence: Absence) -> Self {
         match absence {

@@ -202,6 +202,44 @@ fn a_decision_without_a_type_passes_only_the_events_of_the_sink_that_answers_it(
 }
 
 #[test]
+fn a_decision_with_an_unreadable_body_is_a_dead_letter_at_the_other_sinks() {
+    let sink = Sink::start(200);
+    let keys = "events: [paid], decisions: query.ask, reply_timeout_ms: 10s";
+    let sinks = [("audit", "events: [paid]"), ("handler", keys)];
+    let node = start(
+        &sink,
+        &sinks.map(|(name, keys)| http_sink(&sink, name, keys)),
+    );
+    let gzip = "content-encoding: gzip\r\n";
+    assert_eq!(post_raw(&node, "pay?ask=1", gzip, b"not gzip").0, 200);
+    until_dead(&node, 1);
+    assert_eq!(sinks.map(|(name, _)| requests(&sink, name).len()), [0, 1]);
+}
+
+#[test]
+fn the_commands_of_dlq_causes_deliver_the_hooks_that_match_and_delete_only_the_others() {
+    let sink = Sink::start(200);
+    let node = start(&sink, &[http_sink(&sink, "out", FRAGILE)]);
+    let [own, _] = post_both(&node);
+    until_dead(&node, 2);
+    edit(&node, FRAGILE, CORRECTED);
+    node.reload();
+    let advice = expect(&node, "dlq causes", 0, &[]);
+    let commands = advice
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("ankusa "));
+    // `expect` adds the configuration file.
+    let commands = Vec::from_iter(commands.map(|line| line.split(" --config").next().unwrap()));
+    let [replay, purge] = commands[..] else {
+        panic!("{advice}");
+    };
+    expect(&node, &format!("{replay} --yes --wait"), 0, &[]);
+    until_dead(&node, 1);
+    expect(&node, &format!("{purge} --yes"), 0, &["Purged 1 dead"]);
+    assert_received(&sink, "out", &[&own]);
+}
+
+#[test]
 fn a_backlog_does_not_keep_such_a_hook_from_the_other_sinks() {
     let sink = Sink::start(200);
     let settings = format!("rate_limits: {{ default: {{ max_queue: 10 }} }}\n{DISK}{ARCHIVE}");

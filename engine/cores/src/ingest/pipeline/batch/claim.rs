@@ -112,6 +112,14 @@ impl Entry<'_> {
         }
     }
 
+    /// Frees its bare key if it has claimed that, and forgets the result of the claim.
+    fn release_bare_key(&mut self) {
+        self.state = State::Unasked;
+        if let Some(tags) = &mut self.candidate.hook.tags {
+            tags.bare_key = None;
+        }
+    }
+
     /// Whether its claim was refused because another request is committing the key.
     fn is_pending(&self) -> bool {
         matches!(
@@ -218,8 +226,13 @@ impl<D: Disk> Ingest<D> {
         let mut left = &mut wanted[..];
         while let Some((first, later)) = left.split_first_mut() {
             self.claim_bare_key_of(first, IfBusy::Wait).await;
-            // The wait was in vain, as it is for a key of another node, so the batch will be refused. It leaves the
-            // other keys to the request that has this one.
+            // A claim does not wait for a key of another node. A batch there may be about to free it.
+            if first.is_pending() {
+                self.host.sleep(RELEASE_TIME).await;
+                first.release_bare_key();
+                self.claim_bare_key_of(first, IfBusy::Refuse).await;
+            }
+            // The batch will be refused, so it leaves the other keys to the request that has this one.
             if first.is_pending() {
                 for entry in later {
                     entry.state = State::Refused(PENDING);
@@ -235,13 +248,7 @@ impl<D: Disk> Ingest<D> {
                 return;
             };
             left = &mut later[busy..];
-            for Entry { candidate, state } in left.iter_mut().map(|entry| &mut **entry) {
-                *state = State::Unasked;
-                if let Some(tags) = &mut candidate.hook.tags {
-                    tags.bare_key = None;
-                }
-            }
-            self.host.sleep(RELEASE_TIME).await;
+            left.iter_mut().for_each(|entry| entry.release_bare_key());
         }
     }
 

@@ -254,3 +254,27 @@ fn a_sink_with_a_backlog_does_not_hold_up_the_replay_to_the_others() {
     site.node
         .until("the replay to a and b", || site.received().len() >= 2 * 60);
 }
+
+#[test]
+fn a_replay_that_old_dead_letters_have_paused_names_the_way_past_them() {
+    let site = with_three_sinks(60);
+    site.sink.status.store(422, Ordering::SeqCst);
+    let command = "replay start --rate 40 --yes --wait";
+    expect(&site.node, command, 1, &["cancel it", "--sink"]);
+    let job = site.node.get("/v1/replays").1["items"][0]["id"].take();
+    expect(
+        &site.node,
+        &format!("replay cancel {}", job.as_str().unwrap()),
+        0,
+        &[],
+    );
+    site.node.until_is("/v1/dlq", "/total", 3 * 60);
+    site.sink.status.store(200, Ordering::SeqCst);
+    expect(
+        &site.node,
+        "replay start --source shop --sink a --yes --wait",
+        0,
+        &[],
+    );
+    site.node.until_is("/v1/dlq", "/total", 2 * 60);
+}

@@ -39,8 +39,13 @@ fn report_end(node: &Node, writer: &Node, shard: u16, sink: &str, end: u8, ended
 
 /// The numbers of the hooks that are due for a sink.
 fn due(node: &Node, sink: &str) -> Vec<u8> {
+    with_row(node, &format!("{sink} due"))
+}
+
+/// The numbers of the hooks that have a row with this description.
+fn with_row(node: &Node, row: &str) -> Vec<u8> {
     let hooks = node.content().into_values();
-    let hooks = hooks.filter(|(.., rows)| rows.contains(&format!("{sink} due")));
+    let hooks = hooks.filter(|(.., rows)| rows.iter().any(|own| own == row));
     let mut numbers = Vec::from_iter(hooks.map(|(id, ..)| id.0[15]));
     numbers.sort_unstable();
     numbers
@@ -150,6 +155,39 @@ fn a_third_host_repeats_what_the_second_had_begun_to_repeat() {
             }
         }
     }
+}
+
+#[test]
+fn a_replayed_dead_letter_stays_one_if_an_earlier_one_of_its_group_may_not_have_arrived() {
+    let log = TestLog::new();
+    let (lost, _) = with_backup(&log, 2);
+    let seqs = [lost.ingest(0, 0..2), lost.ingest(1, 2..4)];
+    for (shard, seqs) in seqs.iter().enumerate() {
+        let names = Vec::from_iter(lost.shard(shard).store().state().names().iter().cloned());
+        let sink = names
+            .iter()
+            .find(|own| *own.name == *b"second")
+            .unwrap()
+            .sink;
+        let died = |seq: &Seq| {
+            Record::Delivery(ankusa_wal::Delivery {
+                seq: *seq,
+                sink,
+                attempts: 1,
+                due_ms: 1,
+                state: ankusa_wal::DeliveryState::Dead,
+                reason: 1,
+            })
+        };
+        lost.put(shard, seqs.iter().map(died).collect());
+    }
+    let mut backup = lost.stop();
+    backup.facts.origin = StoreOrigin::Restored;
+    report(&lost, 0, "second", &seqs[0][1..]);
+    report(&lost, 1, "second", &seqs[1]);
+    let node = Node::reopen_seeded(9, &log, &backup);
+    node.run().unwrap();
+    assert_eq!(with_row(&node, "second dead 1"), [0, 2]);
 }
 
 #[test]

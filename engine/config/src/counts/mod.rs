@@ -82,8 +82,8 @@ impl SourceCounts {
     /// The rule for every replacement of a source. `settings` are its new and its old ones.
     ///
     /// Batches that were stored whole stay counted, because they need a replay after the path is corrected. So do the
-    /// results of an unchanged filter, or any reload would end the report that it matches nothing. The other counts describe only the old
-    /// settings.
+    /// results of an unchanged filter, or any reload would end the report that it matches nothing. The other counts
+    /// describe only the old settings.
     pub(super) fn inherit(&self, old: &SourceCounts, settings: [&SourceConfig; 2]) {
         if let [Some(routing), Some(old_routing)] = settings.map(|own| own.routing.as_deref())
             && routing.event_type == old_routing.event_type

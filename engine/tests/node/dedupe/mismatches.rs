@@ -301,6 +301,22 @@ fn an_erasure_fails_until_the_mismatches_of_its_hook_are_named() {
 }
 
 #[test]
+fn an_erasure_names_the_mismatches_in_each_tenant_of_its_hooks() {
+    let sink = Sink::start(200);
+    let sources = [
+        ("a", "tenant: acme, dedupe: { json: id }"),
+        ("b", "tenant: globex, dedupe: { json: id }"),
+    ];
+    let node = start(&sink, SETTINGS, &sources);
+    let [[a, retry_a], [b, retry_b]] =
+        ["a", "b"].map(|source| ["first", "second"].map(|state| node.post(source, &event(state))));
+    let text = expect(&node, &format!("hook erase {a} --yes"), 1, &[&retry_a]);
+    assert!(!text.contains(&retry_b), "{text}");
+    let both = format!("hook erase {a} {b} --yes");
+    expect(&node, &both, 1, &[&retry_a, &retry_b]);
+}
+
+#[test]
 fn without_a_wal_a_mismatch_is_refused() {
     let sink = Sink::start(200);
     let node = start(

@@ -87,6 +87,31 @@ fn an_event_arrives_once_although_the_outage_outlasts_its_retries() {
 }
 
 #[test]
+fn the_events_of_a_provider_that_retries_leave_room_for_one_that_does_not() {
+    let sink = Sink::start(200);
+    let mut dual = Dual::with_preset(&sink, "n-1", "provider: slack", None);
+    let text = fs::read_to_string(dual.0.file()).unwrap();
+    let slack = text.lines().find(|line| line.contains("slack")).unwrap();
+    let github = slack.replace("code:", "push:").replace("slack", "github");
+    let text = text.replace(MEMORY, &format!("{MEMORY}, pending: {{ max_records: 32 }}"));
+    dual.0.stop();
+    fs::write(dual.0.file(), format!("{text}{github}\n")).unwrap();
+    dual.restart();
+    dual.until_ready();
+    dual.lose_log();
+    let kept = |source: &str, first: u32| {
+        let send = |number: &u32| {
+            let body = json!({ "event_id": number }).to_string();
+            send_signed(dual.0.ingest, source, *number, &body) == 507
+        };
+        (first..first + 20).filter(send).count()
+    };
+    assert_eq!([kept("code", 0), kept("push", 100)], [4, 12]);
+    dual.finish();
+    assert_eq!(events(&sink).len(), 16);
+}
+
+#[test]
 fn a_source_can_refuse_what_its_preset_would_keep() {
     let sink = Sink::start(200);
     let dual = Dual::with_preset(

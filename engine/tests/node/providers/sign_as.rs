@@ -342,4 +342,19 @@ fn a_handler_that_refuses_deliveries_during_a_rotation_gets_the_advice_to_finish
         let status = node.get("/v1/status").1.to_string();
         status.contains("source rotate-secret --source code --finish")
     });
+
+    sink.status.store(200, std::sync::atomic::Ordering::SeqCst);
+    for command in [
+        "source rotate-secret --source code --finish",
+        "sink retry --source code",
+    ] {
+        crate::commands::expect(&node, command, 0, &[]);
+    }
+    node.until_is("/v1/status", "/counters/delivered", 20);
+    let (head, body) = sink.seen.lock().unwrap().pop().unwrap();
+    let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, b"the-new-long-secret");
+    assert!(
+        head.contains(&hex::encode(aws_lc_rs::hmac::sign(&key, &body))),
+        "{head}"
+    );
 }

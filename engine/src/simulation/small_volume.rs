@@ -19,6 +19,9 @@ const LARGE_BYTES: usize = 50 << 10;
 /// The free space of each shard: two segments of `wal.min_free_bytes`, one for checkpoints, and two for
 /// the new hooks, which need less than one.
 const FREE_SEGMENTS: u64 = 5;
+/// The node writes about 60 small records meanwhile, such as those that end the erased hooks, whatever space is left.
+/// If each takes a block of its own, they fill this many further segments.
+const RECORD_SEGMENTS: u64 = 2;
 const NEW_HOOKS: usize = 6;
 
 impl World {
@@ -51,7 +54,11 @@ impl World {
         }
         self.are_backups_slow.set(true);
         let data_dir = process.cores.borrow()[0].config().node.data_dir.clone();
-        let free_bytes = FREE_SEGMENTS * SEGMENT_BYTES * process.shards().len() as u64;
+        let segments = match process.cores.borrow()[0].config().wal.group_max_records {
+            1 => FREE_SEGMENTS + RECORD_SEGMENTS,
+            _ => FREE_SEGMENTS,
+        };
+        let free_bytes = segments * SEGMENT_BYTES * process.shards().len() as u64;
         process
             .device
             .capacity

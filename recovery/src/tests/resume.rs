@@ -4,6 +4,7 @@ use ankusa_intake::record::progress::{BYTES_MAX, DELIVERED, ERASED, Ends, Progre
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::CrashMode;
 use ankusa_wal::state::SeqSet;
+use ankusa_wal::{Delivery, DeliveryState, Record};
 
 use super::killed::killed_after;
 use super::*;
@@ -170,12 +171,12 @@ fn a_replayed_dead_letter_stays_one_if_an_earlier_one_of_its_group_may_not_have_
             .unwrap()
             .sink;
         let died = |seq: &Seq| {
-            Record::Delivery(ankusa_wal::Delivery {
+            Record::Delivery(Delivery {
                 seq: *seq,
                 sink,
                 attempts: 1,
                 due_ms: 1,
-                state: ankusa_wal::DeliveryState::Dead,
+                state: DeliveryState::Dead,
                 reason: 1,
             })
         };

@@ -101,6 +101,33 @@ fn check_scheme(options: &str, note: &str, header: impl Fn(&str, &[u8]) -> Strin
 }
 
 #[test]
+fn a_handler_that_has_only_the_new_secret_gets_its_hooks_after_the_advised_end_of_the_rotation() {
+    let handler = Sink::start(401);
+    let url = format!("http://{}/hooks", handler.address);
+    let (node, _) = init(&format!("--verify token --to {url} --sign-as provider"));
+    run_with_secrets(&node, "source rotate-secret sender");
+    let header = format!("authorization: Bearer {NEW_SECRET}");
+    for n in 0..20 {
+        let (headers, body) = (format!("{header}\r\n"), format!(r#"{{"n":{n}}}"#));
+        assert_eq!(
+            post_to(node.ingest, "/webhooks/sender", &headers, body.as_bytes()).0,
+            201
+        );
+    }
+    let advised = "source rotate-secret --source sender --finish";
+    node.until("the advice", || {
+        node.get("/v1/status").1.to_string().contains(advised)
+    });
+    run_with_secrets(&node, advised);
+    handler
+        .status
+        .store(200, std::sync::atomic::Ordering::SeqCst);
+    run_with_secrets(&node, "sink retry --source sender");
+    node.until_is("/v1/status", "/counters/delivered", 20);
+    assert!(next_request(&node, &handler).0.contains(&header));
+}
+
+#[test]
 fn a_token_is_verified_sent_and_rotated() {
     check_scheme("token", "`Authorization: Bearer TOKEN`", |secret, _| {
         format!("authorization: Bearer {secret}")

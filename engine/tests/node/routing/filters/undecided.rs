@@ -211,7 +211,10 @@ fn a_decision_with_an_unreadable_body_is_a_dead_letter_at_the_other_sinks() {
         &sinks.map(|(name, keys)| http_sink(&sink, name, keys)),
     );
     let gzip = "content-encoding: gzip\r\n";
-    assert_eq!(post_raw(&node, "pay?ask=1", gzip, b"not gzip").0, 200);
+    assert_eq!(
+        post_raw(&node, "pay?ask=1", gzip, b"\x1f\x8b\x08 cut").0,
+        200
+    );
     until_dead(&node, 1);
     assert_eq!(sinks.map(|(name, _)| requests(&sink, name).len()), [0, 1]);
 }
